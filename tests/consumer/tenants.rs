@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::future::{join, select};
 use procession::{
     Budget, CircuitBreaker, ConsumerBuilder, ErrorKind, Failure, GroupCondition, GroupKey, Handle,
-    HealthProblem, Letters, LocalMembership, Log, Offset, Order, Partition, Policy, Retry, SeekTo,
-    SubscriptionOffsets, Summary, TenantLimits, TenantState, Turn, Warning,
+    HealthProblem, Letters, LocalMembership, Log, Offset, Order, OutOfRange, Partition, Policy,
+    Retry, SeekTo, SubscriptionOffsets, Summary, TenantLimits, TenantState, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -462,6 +462,26 @@ fn cursors_are_not_used_after_a_member_without_them_has_retired_letters() {
     let run = other.on_exhausted(Policy::park(parked.clone())).run_local(|turn| site.handle(turn));
     drop(site.world.block_on(select(Box::pin(run), Box::pin(site.sleep(1_000)))));
     assert_eq!((site.finish(builder()), site.discards()), (40, 1));
+}
+
+#[test]
+fn letters_that_were_retired_with_the_cursors_come_back_when_retention_deletes_their_records() {
+    let (site, parked) = (noisy(1), MemoryLog::new(1));
+    site.failure.set(|key| key.starts_with("parked").then(|| Failure::permanent("closed")));
+    let builder = || site.builder().on_exhausted(Policy::park(parked.clone()));
+    site.world.block_on(site.send("parked", 1, 2));
+    site.isolate(builder());
+    let store = Hooked::new(site.store.clone()).before(Call::Commit, std::future::pending);
+    let other = ConsumerBuilder::new("test", site.log.clone(), store).runtime(site.world.clone());
+    let run = other.on_exhausted(Policy::park(parked.clone())).run_local(|turn| site.handle(turn));
+    drop(site.world.block_on(select(Box::pin(run), Box::pin(site.sleep(1_000)))));
+    let listed = || site.world.block_on(Letters::new(parked.clone()).list()).unwrap();
+    assert!(listed().is_empty());
+
+    site.log.trim(Partition::new(0), Offset::new(12_001)).unwrap();
+    site.failure.set(|_| None);
+    site.run(builder().out_of_range(OutOfRange::Earliest), async |_| site.sleep(1_000).await);
+    assert_eq!((listed()[0].letters, site.calls("parked").done), (2, 0));
 }
 
 #[test]

@@ -6,12 +6,14 @@ use std::pin::pin;
 use futures::executor::block_on;
 use futures::future::select;
 use procession::{
-    Class, ErrorKind, Letters, Offset, Partition, Policy, SeekTo, SubscriptionOffsets,
+    Budget, Class, ConsumerBuilder, ErrorKind, Letters, Offset, OutOfRange, Partition, Policy,
+    SeekTo, SubscriptionOffsets,
 };
 use procession_memory::MemoryLog;
 
-use crate::shop::{Shop, ms};
+use crate::shop::{Shop, beside, ms};
 use crate::support::Virtual;
+use crate::support::hooked::{Call, Hooked};
 
 /// One partition in which group "a" has its records 0, 1 and 2 at offsets 0, 3 and 6.
 fn shop(bad: &[&str]) -> (Shop, MemoryLog) {
@@ -211,6 +213,91 @@ fn letters_from_several_replays_come_back_once_and_in_order() {
         replay_without(&mut shop, policy(), &[0, 1]);
         assert_eq!(abandon_and_redrive(&shop, &log).len(), 4, "to {to}");
         assert_eq!(shop.done_of("b"), ["0", "1", "2"], "to {to}");
+    }
+}
+
+/// Parks group a, and starts a replay that ends before any of its records has run.
+fn interrupted_replay(commits: bool) -> (Shop, MemoryLog) {
+    let (mut shop, log) = shop(&["a:0"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    seek(&shop, 0);
+    if commits {
+        replay_without(&mut shop, Policy::park(log.clone()), &[0, 1, 2]);
+    }
+    for _ in 0..2 {
+        let store = Hooked::new(shop.store.clone()).before(Call::Commit, pending);
+        let builder = ConsumerBuilder::new("test", shop.log.clone(), store);
+        let builder = builder.runtime(shop.world.clone()).on_exhausted(Policy::park(log.clone()));
+        let run = builder.run_local(|turn| shop.clone().handle(turn));
+        drop(shop.world.block_on(select(Box::pin(run), Box::pin(shop.world.sleep(ms(1_000))))));
+    }
+    assert_eq!(shop.letters(&log), [""; 0]);
+    (shop, log)
+}
+
+fn trim(shop: &Shop, to: u64) {
+    shop.log.trim(Partition::new(0), Offset::new(to)).unwrap();
+}
+
+fn redrive(shop: &Shop, log: &MemoryLog) -> Vec<String> {
+    block_on(Letters::new(log.clone()).redrive("a")).unwrap();
+    shop.run(Policy::park(log.clone())).unwrap();
+    shop.done_of("a")
+}
+
+#[test]
+fn letters_come_back_after_a_seek_although_the_claim_that_retired_them_committed_nothing() {
+    let (shop, log) = interrupted_replay(false);
+    assert_eq!(abandon_and_redrive(&shop, &log), ["a:0", "a:1", "a:2"]);
+}
+
+#[test]
+fn letters_come_back_when_retention_passes_an_interrupted_replay() {
+    for (commits, to) in [(false, 1), (false, 9), (true, 4), (true, 9)] {
+        let (shop, log) = interrupted_replay(commits);
+        trim(&shop, to);
+        let builder = shop.builder(Policy::park(log.clone()));
+        shop.run_with(builder.out_of_range(OutOfRange::Earliest)).unwrap();
+        assert_eq!(shop.done_of("a"), [""; 0]);
+        assert_eq!(shop.letters(&log), ["3 parked"], "{commits}, {to}");
+        assert_eq!(redrive(&shop, &log), ["0", "1", "2"]);
+    }
+}
+
+#[test]
+fn other_policies_stop_when_retention_passes_a_replay_and_a_seek_restores_its_letters() {
+    for policy in [OutOfRange::Fail, OutOfRange::Latest] {
+        let (shop, log) = interrupted_replay(true);
+        trim(&shop, 2);
+        let result = shop.run_with(shop.builder(Policy::park(log.clone())).out_of_range(policy));
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::Trimmed);
+        assert_eq!(abandon_and_redrive(&shop, &log), ["a:0", "a:1", "a:2"]);
+    }
+}
+
+#[test]
+fn letters_come_back_when_retention_passes_a_running_replay() {
+    // Without isolation the main reader finds the gap, and with it the reader of the backlog.
+    for isolated_groups_max in [0, 8] {
+        let (shop, log) = shop(&["a:0"]);
+        shop.send(3..200);
+        shop.run(Policy::park(log.clone())).unwrap();
+        seek(&shop, 0);
+        let builder = shop.builder(Policy::park(log.clone())).out_of_range(OutOfRange::Earliest);
+        let builder =
+            builder.budget(Budget::new(32, 1 << 20)).isolated_groups_max(isolated_groups_max);
+        beside(&shop, builder, async |shop, handle| {
+            shop.world.sleep(ms(20)).await;
+            handle.pause_group("a");
+            shop.world.sleep(ms(10_000)).await;
+            assert_eq!(shop.done_of("b").len() == 200, isolated_groups_max > 0);
+            trim(&shop, 450);
+            handle.resume_group("a");
+            shop.world.sleep(ms(10_000)).await;
+            handle.request_shutdown();
+        });
+        assert_eq!(shop.done_of("b").last().unwrap(), "199");
+        assert_eq!(redrive(&shop, &log), (0..200).map(|n| n.to_string()).collect::<Vec<_>>());
     }
 }
 

@@ -194,6 +194,11 @@ impl PartitionIndex {
         self.claims.last().map(|(_, epoch)| epoch)
     }
 
+    /// The epoch that owned the partition when the record at `at` was written.
+    pub(super) fn epoch_at(&self, at: Offset) -> Option<Epoch> {
+        self.claims.epoch_below(at)
+    }
+
     /// The offset of the latest claim.
     pub(crate) fn claimed_at(&self) -> Offset {
         self.claims.last().map_or(Offset::ZERO, |(at, _)| at)

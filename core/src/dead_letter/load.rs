@@ -247,6 +247,8 @@ pub(crate) struct LoadedIndex {
     pub(crate) foreign: Vec<Offset>,
     /// A later claim than the one that committed the progress has finished letters.
     pub(crate) is_ahead: bool,
+    /// The first `retired` record of the claims that have committed nothing. No checkpoint points to it.
+    pub(crate) uncommitted_replay: Option<Offset>,
 }
 
 /// The partition that stores each key's dead letters. They stay there when the log gains
@@ -319,6 +321,8 @@ struct Loading {
     epochs: Epochs,
     backlog: u64,
     foreign: Vec<Offset>,
+    /// The offsets of the `retired` records, ascending.
+    retired: Vec<Offset>,
 }
 
 /// The last snapshot.
@@ -513,6 +517,7 @@ impl Loading {
             epochs: Epochs::default(),
             backlog: 0,
             foreign: Vec::new(),
+            retired: Vec::new(),
         }
     }
 
@@ -527,8 +532,12 @@ impl Loading {
     }
 
     fn apply(&mut self, at: Offset, control: ControlRecord) {
-        if let ControlRecord::Finished { letters, .. } = &control {
-            self.backlog += letters.covered().min(at.get());
+        match &control {
+            ControlRecord::Finished { letters, .. } => {
+                self.backlog += letters.covered().min(at.get())
+            }
+            ControlRecord::Retired { .. } => self.retired.push(at),
+            _ => {}
         }
         match self.summary() {
             Some(_) => self.later.push((at, control)),
@@ -585,9 +594,12 @@ impl Loading {
             && scanned.max(self.backlog)
                 > SHORT_SCAN_MAX.max(self.index.entries() / ENTRIES_PER_OFFSET)
             && !self.checks_keys();
-        let Self { request, mut index, epochs, mut foreign, backlog, .. } = self;
+        let Self { request, mut index, epochs, mut foreign, backlog, retired, .. } = self;
         foreign.retain(|at| !index.is_finished(*at));
         let is_ahead = epochs.finished.is_some_and(|epoch| request.reconciler.precedes(epoch));
+        let is_uncommitted = |epoch| request.reconciler.is_uncommitted(epoch);
+        let uncommitted_replay =
+            retired.into_iter().find(|at| index.epoch_at(*at).is_some_and(is_uncommitted));
         // A restored store has issued the epoch twice.
         let epoch_reused = epochs.letter == Some(request.epoch);
         let mut uncovered = request.reconciler.finish();
@@ -598,6 +610,7 @@ impl Loading {
         let is_settled = uncovered.is_empty()
             && foreign.is_empty()
             && loss.is_none()
+            && uncommitted_replay.is_none()
             && request.control_records.is_empty();
         let summary = (is_wanted && is_settled).then(|| index.summarize(span.end)).flatten();
         let summary = summary.map_or_else(Vec::new, |it| {
@@ -616,6 +629,7 @@ impl Loading {
             summary,
             foreign,
             is_ahead,
+            uncommitted_replay,
         }
     }
 }

@@ -199,6 +199,11 @@ impl Reconciler {
         self.checkpoint.is_some_and(|checkpoint| checkpoint.epoch < epoch)
     }
 
+    /// Whether the claim with this `epoch` is known to have committed nothing.
+    pub(super) fn is_uncommitted(&self, epoch: Epoch) -> bool {
+        self.checkpoint.is_some() && self.progress.committer().is_some_and(|last| last < epoch)
+    }
+
     /// Whether an operator has skipped the record at `source`.
     pub(super) fn is_skipped(&self, source: Offset) -> bool {
         self.skipped.contains(&source)

@@ -1,4 +1,4 @@
-//! Retires dead letters whose source records are delivered again, and restores those that a later seek skips.
+//! Retires dead letters whose source records are delivered again, and restores those that a seek or retention skips.
 //!
 //! Each claim during a replay lists the retired letters whose records are still unfinished, and its checkpoints point
 //! to that list. Earlier lists are not read, so a letter whose record has finished once cannot come back.
@@ -29,6 +29,21 @@ impl From<&Uncovered> for Retired {
     }
 }
 
+impl Retired {
+    /// Removes the letters whose records have run before a crash, as the `absorbed` letters prove.
+    pub(crate) fn remove_replayed(letters: &mut Vec<Self>, absorbed: &[Uncovered]) {
+        let sources: BTreeSet<_> = absorbed.iter().map(|it| it.stored.offset).collect();
+        let held = absorbed.iter().filter(|it| it.kind.holds() && !it.is_foreign);
+        // The last letter of a group has its highest source offset.
+        let last: HashMap<_, _> =
+            held.map(|it| (it.stored.key().cloned(), it.stored.offset)).collect();
+        letters.retain(|it| {
+            !sources.contains(&it.source)
+                && last.get(&it.group).is_none_or(|last| *last < it.source)
+        });
+    }
+}
+
 /// What the checkpoints of the claim at `claimed` must remember about these letters, and the records that list them.
 pub(crate) fn retire(letters: &[Retired], claimed: Offset) -> (Option<Replay>, Vec<ControlRecord>) {
     let replays =
@@ -38,21 +53,22 @@ pub(crate) fn retire(letters: &[Retired], claimed: Offset) -> (Option<Replay>, V
     (replays.reduce(Replay::and), records.collect())
 }
 
-/// The newest retired letter of each record that the `replay` has not `finished`, by source offset.
+/// The newest retired letter of each unfinished record, by source offset, according to the lists at `lists_from` and
+/// later. `committed` is the replay of the checkpoint, and the progress that it has made.
 pub(crate) async fn unfinished_letters(
     log: &dyn Log,
     LoadRequest { key, partition, claimed, reconciler, .. }: &LoadRequest,
-    replay: Replay,
-    finished: &Progress,
+    lists_from: Offset,
+    committed: Option<&(Replay, Progress)>,
 ) -> Result<Vec<Retired>, Error> {
     let earliest = end_of(log, *partition, Position::Earliest).await?;
     // `later` is from claims that committed nothing, and so ran no turn. `finished` predates their retiring.
     let (mut listed, mut later) = (OffsetSet::default(), OffsetSet::default());
-    let (mut committed_by, mut is_later) = (None, false);
+    let (mut committed_by, mut is_later) = (None, committed.is_none());
     let (mut first, mut end) = (*claimed, Offset::ZERO);
     let read_list = |stored: Stored| match ControlRecord::read(&stored) {
         Some((origin, _)) if origin != **key => {}
-        Some((_, ControlRecord::Claimed { epoch })) if stored.offset == replay.claimed => {
+        Some((_, ControlRecord::Claimed { epoch })) if stored.offset == lists_from => {
             committed_by = Some(epoch);
         }
         Some((_, ControlRecord::Claimed { epoch })) => {
@@ -67,11 +83,13 @@ pub(crate) async fn unfinished_letters(
         }
         _ => {}
     };
-    let from = replay.claimed.max(earliest);
+    let from = lists_from.max(earliest);
     for_each(log, *partition, from, *claimed, read_list).await.map_err(retry_if_trimmed)?;
 
-    let (isolated, mut letters) = (finished.isolated_under(reconciler.tenants()), BTreeMap::new());
+    let isolated = committed.and_then(|(_, it)| it.isolated_under(reconciler.tenants()));
+    let mut letters = BTreeMap::new();
     let is_finished = |record: &Stored| {
+        let Some((replay, finished)) = committed else { return false };
         !(replay.from..replay.to).contains(&record.offset)
             || finished.covers(record.offset)
             || isolated.as_ref().is_some_and(|it| it.covers(record.offset, record.key()))

@@ -38,7 +38,8 @@ pub enum OutOfRange {
     /// Continue at the earliest readable offset, and report
     /// [`Warning::Skipped`](crate::Warning::Skipped).
     Earliest,
-    /// Continue at the end of the partition, and report the same warning.
+    /// Continue at the end of the partition, and report the same warning. If that would pass dead letters that
+    /// are being replayed, stop as with `Fail`: a seek restores them.
     Latest,
 }
 

@@ -202,8 +202,8 @@ pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
     let mut checkpoints = checkpoints.unwrap_or_default();
     // A skip may have advanced the progress since the last commit of a member.
-    for checkpoint in checkpoints.iter_mut().filter(|it| it.epoch != Epoch::LAST) {
-        checkpoint.replay = checkpoint.replay.and_then(|replay| replay.after(progress.next));
+    for checkpoint in &mut checkpoints {
+        checkpoint.replay = checkpoint.unfinished_replay(progress.next);
     }
     let is_replaying = checkpoints.iter().any(|checkpoint| checkpoint.replay.is_some());
     let has_finished_above = !progress.done.is_empty() || progress.isolated().is_some();
@@ -214,5 +214,7 @@ pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     let mut skipped = progress.skipped();
     skipped.retain(|offset| *offset < to);
     let moved = Progress { marks: marks.to_bytes(), ..Progress::at(to) }.with_skipped(&skipped);
-    moved.with_left_by_seek(left.as_ref().filter(|_| is_replaying))
+    moved
+        .with_left_by_seek(left.as_ref().filter(|_| is_replaying))
+        .with_committer(progress.committer())
 }

@@ -73,10 +73,13 @@ impl Checkpoint {
 
     /// Whether records of its replay are skipped if progress that is stored at `next` continues at `to`.
     pub(crate) fn abandons_replay(&self, next: Offset, to: Offset) -> bool {
+        self.unfinished_replay(next).is_some_and(|replay| replay.from < to)
+    }
+
+    /// What is left of its replay, in progress that is stored at `next`.
+    pub(crate) fn unfinished_replay(&self, next: Offset) -> Option<Replay> {
         // A seek sets that epoch. Otherwise the records below `next` have run.
-        let is_moved = self.epoch == Epoch::LAST;
-        let left = if is_moved { self.replay } else { self.replay.and_then(|it| it.after(next)) };
-        left.is_some_and(|replay| replay.from < to)
+        if self.epoch == Epoch::LAST { self.replay } else { self.replay?.after(next) }
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {

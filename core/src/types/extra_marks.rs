@@ -6,6 +6,7 @@
 //! 100 copied    (empty)                                      two stores have this progress
 //! 101 finished  offset: varint | hash: u64                    see `Fingerprint`; only in a custom store
 //! 102 left      progress                                      what a seek replaced during a replay of dead letters
+//! 103 committer epoch: varint                                 the checkpoints' epoch before it was set to the last one
 //! ```
 //!
 //! Earlier versions preserve them like any unknown tag, and a seek removes them, except the skips below its position.
@@ -17,13 +18,15 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
 use super::progress::{put_varint, take_varint};
-use super::{Marks, Offset, Progress, Stored};
+use super::raised_epochs::real;
+use super::{Epoch, Marks, Offset, Progress, Stored};
 
 const SKIPPED: u8 = 6;
 const KEYS: u8 = 7;
 const COPIED: u8 = 100;
 const FINISHED: u8 = 101;
 const LEFT: u8 = 102;
+const COMMITTER: u8 = 103;
 
 /// A checksum of the ordering keys that a key extractor gave to the records at `from..to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +128,23 @@ impl Progress {
 
     pub(crate) fn with_left_by_seek(&self, left: Option<&Self>) -> Self {
         self.with_mark(LEFT, left.map(|it| it.with_other_marks(&Bytes::new()).to_bytes().into()))
+    }
+
+    /// The epoch of the claim that committed the dead-letter checkpoints. Later claims have started no turn.
+    pub(crate) fn committer(&self) -> Option<Epoch> {
+        match Marks::from_bytes(&self.other_marks()).ok()?.checkpoints?.first()?.epoch {
+            Epoch::LAST => Epoch::new(take_varint(&mut &self.mark(COMMITTER)?[..])?),
+            epoch => real(epoch.get()).map_or(Some(epoch), Epoch::new),
+        }
+    }
+
+    pub(crate) fn with_committer(&self, epoch: Option<Epoch>) -> Self {
+        let value = epoch.map(|epoch| {
+            let mut value = Vec::new();
+            put_varint(&mut value, epoch.get());
+            value.into()
+        });
+        self.with_mark(COMMITTER, value)
     }
 
     fn mark(&self, tag: u8) -> Option<Bytes> {

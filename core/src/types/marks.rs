@@ -8,7 +8,7 @@
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
 //!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
 //!   5 newest       n x newest                         one per checkpoint with unfinished dead letters
-//! 6, 7, 100-102    see `extra_marks.rs`
+//! 6, 7, 100-103    see `extra_marks.rs`
 //!   8 replays      n x replay                         one per checkpoint whose retired dead letters are being replayed
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```

@@ -69,7 +69,9 @@ impl Progress {
         // The overflow log has every mark. Without it, only these are needed to keep order.
         let Marks { open, letters, checkpoints, .. } = Marks::from_bytes(&all).ok()?;
         let needed = Marks { open, letters, checkpoints, ..Marks::default() }.to_bytes();
-        let with = |marks: &Bytes| small.with_other_marks(marks).with_skipped(&skipped);
+        let with = |marks: &Bytes| {
+            small.with_other_marks(marks).with_skipped(&skipped).with_committer(self.committer())
+        };
         [all, needed].iter().map(with).find(|it| it.to_bytes().len() <= bytes_max)
     }
 
@@ -83,7 +85,7 @@ impl Progress {
             marks.checkpoints.iter_mut().flatten().for_each(|it| it.epoch = Epoch::LAST);
             plain.marks = marks.to_bytes();
         }
-        plain
+        plain.with_committer(self.committer())
     }
 
     /// The part of the mark between `ordering` and the pointer.
@@ -147,7 +149,12 @@ mod tests {
             let whole =
                 Progress { marks: marks(Epoch::FIRST, suspects).to_bytes(), ..Progress::at(far) };
             let small = whole.replaced_by(POINTER, OverflowPointer::progress_bytes_max(1)).unwrap();
-            assert_eq!(small.other_marks(), marks(Epoch::LAST, kept).to_bytes());
+            let committer = [103, 1, Epoch::FIRST.get() as u8];
+            assert_eq!(
+                small.other_marks(),
+                [&marks(Epoch::LAST, kept).to_bytes()[..], &committer].concat()
+            );
+            assert_eq!(small.committer(), Some(Epoch::FIRST));
         }
     }
 }

@@ -21,7 +21,7 @@ impl Progress {
 
     /// Reverts [`with_raised_epochs`](Self::with_raised_epochs). If the cursors are gone, the claim continues as it does after a seek.
     pub(crate) fn with_real_epochs(&self) -> Option<Self> {
-        let plain = self.map_epochs(|epoch| (epoch ^ BIT < BIT / 2).then_some(epoch ^ BIT))?;
+        let plain = self.map_epochs(real)?;
         Some(if self.isolated().is_some() { plain } else { plain.for_repeat() })
     }
 
@@ -35,4 +35,9 @@ impl Progress {
         }
         changed.then(|| self.with_other_marks(&marks.to_bytes()))
     }
+}
+
+/// Returns `None` if the epoch was not raised.
+pub(super) fn real(epoch: u64) -> Option<u64> {
+    (epoch ^ BIT < BIT / 2).then_some(epoch ^ BIT)
 }

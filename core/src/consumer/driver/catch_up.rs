@@ -143,7 +143,11 @@ async fn skip_trimmed(
                 ));
             }
         };
-        engine.update(|state, effects| state.skip_backlog(claim, (earliest, to), effects));
+        // Cursors below `from` move too.
+        let committed = engine.locked(|state| state.assignment().last_commit(claim.partition));
+        if engine.begin_out_of_range(claim, committed.map_or(from, |(next, _)| next)..to) {
+            engine.update(|state, effects| state.skip_backlog(claim, (earliest, to), effects));
+        }
     }
     if trimmed { Ok(()) } else { Err(error) }
 }

@@ -19,6 +19,7 @@ use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
+use crate::dead_letter::LoadedIndex;
 use crate::log::Position;
 use crate::store::Key;
 use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
@@ -112,10 +113,10 @@ pub(super) async fn claim(
         progress = overflowed::restore(&engine, partition, progress, is_outdated, wanted).await?;
         if let Some(plain) = progress.with_real_epochs() {
             may_be_outdated |= !is_outdated && plain.isolated().is_some();
-            progress = match is_outdated {
-                true => cursors::discard(&engine, partition, &plain, overflowed::OUTDATED)?,
-                false => plain,
-            };
+            progress = plain;
+        }
+        if is_outdated && progress.isolated().is_some() {
+            progress = cursors::discard(&engine, partition, &progress, overflowed::OUTDATED)?;
         }
         let mut keys;
         (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
@@ -126,11 +127,13 @@ pub(super) async fn claim(
         }
         let mut conflict = (highest > epoch).then_some(highest);
         if conflict.is_none() && !engine.loaders.is_empty() {
+            let voids_cursors = |it: &LoadedIndex| {
+                let has_retired = it.uncommitted_replay.is_some() && progress.isolated().is_some();
+                it.is_ahead && (may_be_outdated || has_retired)
+            };
             match load_indexes(&engine, claim, &key, &progress).await? {
                 // A member that could not use the cursors may have retired letters of the records that they cover.
-                Indexes::Loaded(indexes)
-                    if may_be_outdated && indexes.iter().any(|it| it.is_ahead) =>
-                {
+                Indexes::Loaded(indexes) if indexes.iter().any(voids_cursors) => {
                     (is_outdated, conflict) = (true, Some(epoch));
                 }
                 Indexes::Loaded(indexes) => {
@@ -158,8 +161,11 @@ pub(super) async fn claim(
             let end = if crashed { offset_at(Position::End).await? } else { None };
             // Their dead letters are retired, and nothing before them is unfinished.
             let skipped = progress.skipped().split_off(&progress.next);
-            let progress =
-                progress.with_skipped(&skipped).with_copied(false).with_left_by_seek(None);
+            let progress = progress
+                .with_skipped(&skipped)
+                .with_copied(false)
+                .with_left_by_seek(None)
+                .with_committer(None);
             return Ok(Accepted { claim, key, progress, end, keys, asked });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";

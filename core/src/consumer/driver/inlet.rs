@@ -31,6 +31,9 @@ impl Inlet for EngineInlet {
             }
             Event::Lost(partitions) => engine.release(&partitions),
             Event::Skipped { claim, from, to } => {
+                if !engine.begin_out_of_range(claim, from..to) {
+                    return;
+                }
                 observe(&engine.config, claim, |events| events.moved(to));
                 engine.warn(&Warning::Skipped { partition: claim.partition, from, to });
             }

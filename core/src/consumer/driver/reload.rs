@@ -56,6 +56,9 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset) {
         return;
     }
     if error.kind() == ErrorKind::Trimmed && engine.options().out_of_range != OutOfRange::Fail {
+        if !engine.begin_out_of_range(claim, offset..offset.after()) {
+            return;
+        }
         engine.warn(&Warning::Skipped { partition, from: offset, to: offset.after() });
         engine.update(|state, effects| state.skip_deleted(claim, offset, now, effects));
     } else {

@@ -105,7 +105,7 @@ async fn drain(
         let detail = (!turns.is_empty()).then(|| format!("still running: {turns}"));
         target.reply(Reply::NotMoved(NotMoved::NotDrained, detail));
     }
-    (target, is_drained)
+    (target, is_drained && !matches!(change, Change::ClaimAgain))
 }
 
 /// Claims drained partitions again, with or without their change: a drain cannot be undone.

@@ -1,5 +1,6 @@
 //! The calls of the membership: records arrive, and partitions are claimed, drained and lost.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -13,7 +14,7 @@ use crate::membership::{Drain, DrainSource, Drained};
 use crate::resize::Growth;
 use crate::runtime::later;
 use crate::sync::lock;
-use crate::types::{AbsentKey, Claim, PartitionId, Stored};
+use crate::types::{AbsentKey, Claim, Offset, PartitionId, Stored};
 
 impl Engine {
     /// Takes over those of these partitions whose claim has completed.
@@ -59,6 +60,12 @@ impl Engine {
             effects.credits.extend(state.assignment().add_rekeyed_bytes(claim, added));
             state.admit(claim, chunk, now, effects);
         });
+    }
+
+    /// Returns whether `out_of_range` may pass these records. If not, the claim ends without them.
+    pub(crate) fn begin_out_of_range(&self, claim: Claim, offsets: Range<Offset>) -> bool {
+        let now = self.runtime.now();
+        self.update(|state, effects| state.begin_out_of_range(claim, offsets, now, effects))
     }
 
     /// Whether the budget allows more records. If not, `waker` is woken when it does.

@@ -321,7 +321,7 @@ pub enum Warning {
         error: String,
     },
     /// Writes to a dead-letter or park log are failing. The failed records stay in place, and their
-    /// groups wait. Reported again only after a write has succeeded.
+    /// groups wait. Reported again after a write has succeeded, and during a claim once for each cause.
     LettersRefused {
         /// The name of the log.
         log: String,

@@ -44,6 +44,8 @@ pub(crate) enum Change {
         forgets: bool,
     },
     Skip(Stored),
+    /// The progress stays as it is. No caller waits.
+    ClaimAgain,
 }
 
 /// A partition, and its new position or the offset to skip. The caller waits until all clones are dropped, and takes

@@ -79,7 +79,8 @@ pub(super) fn discard(
         )));
     }
     engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    Ok(progress.for_repeat())
+    // The cursors still say which retired letters have been replayed.
+    Ok(progress.for_repeat().with_left_by_seek(Some(progress)))
 }
 
 fn check_settings(

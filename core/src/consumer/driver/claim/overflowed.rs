@@ -28,12 +28,14 @@ pub(super) async fn restore(
     }
     let why = if stored.overflow().is_none() {
         return Ok(stored);
-    } else if is_outdated {
-        OUTDATED
     } else if engine.options().progress_overflow.is_none() {
         "they are in an overflow log, and this consumer uses no `progress_overflow`"
     } else {
         match retry(engine, &wanted, waits, || follow(engine, &stored).boxed()).await? {
+            Some(whole) if is_outdated => {
+                let plain = discard(engine, partition, &stored, OUTDATED)?;
+                return Ok(plain.with_left_by_seek(Some(&whole)));
+            }
             Some(whole) => return Ok(whole),
             None => "the overflow log no longer has them; check its retention",
         }

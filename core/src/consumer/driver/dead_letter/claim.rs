@@ -16,6 +16,7 @@ use crate::dead_letter::{
     retire, retry_if_trimmed, unfinished_letters,
 };
 use crate::log::{Batch, CleanupPolicy, Position};
+use crate::membership::OutOfRange;
 use crate::store::Key;
 use crate::types::{
     Checkpoint, Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay,
@@ -123,7 +124,8 @@ async fn load_index(
         has_extractor: engine.options().extractor.is_some(),
         summarizes: true,
     };
-    let (mut inherited, mut replay) = (replay_of(progress, info.uuid.into())?, None);
+    let (committed, mut replay, mut has_inherited) =
+        (replay_of(progress, info.uuid.into())?, None, false);
     loop {
         let mut loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
         if loaded.conflict.is_some() {
@@ -144,18 +146,27 @@ async fn load_index(
         }
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
-            if let Some((inherited, finished)) = inherited.take() {
-                let read = || unfinished_letters(log, &request, inherited, &finished).boxed();
-                let letters = retry(engine, wanted, refused, read).await?;
+            let lists = committed.as_ref().map(|(it, _)| it.claimed).or(loaded.uncommitted_replay);
+            if let Some(lists) = lists
+                && !std::mem::replace(&mut has_inherited, true)
+            {
+                let read = || unfinished_letters(log, &request, lists, committed.as_ref()).boxed();
+                let mut letters = retry(engine, wanted, refused, read).await?;
+                Retired::remove_replayed(&mut letters, &absorbed);
+                let mut next = progress.next;
+                if engine.options().out_of_range != OutOfRange::Fail {
+                    let earliest = || end_of(source, key.partition, Position::Earliest).boxed();
+                    next = next.max(retry(engine, wanted, waits, earliest).await?);
+                }
                 let (skipped, to_come) =
-                    letters.split_at(letters.partition_point(|it| it.source < progress.next));
+                    letters.split_at(letters.partition_point(|it| it.source < next));
                 let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
                 let count = retry(engine, wanted, refused, restore).await?;
                 if count > 0 {
                     tracing::warn!(
                         subscription = &*engine.config.subscription,
-                        "partition {}: a seek skipped the replay of {count} dead letters; they are back in \
-                         log \"{}\"; redrive or discard them",
+                        "partition {}: a seek or retention skipped the replay of {count} dead letters; they are \
+                         back in log \"{}\"; redrive or discard them",
                         engine.config.describe(partition),
                         info.name
                     );

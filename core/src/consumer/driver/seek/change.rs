@@ -39,6 +39,9 @@ pub(super) async fn preview(
     targets: &[Target],
     is_dry_run: bool,
 ) -> bool {
+    if matches!(change, Change::ClaimAgain) {
+        return true;
+    }
     let committed = |id| engine.locked(|state| state.assignment().last_commit(id)).map(|it| it.0);
     let check = async {
         let Change::Skip(stored) = change else {
@@ -87,7 +90,7 @@ pub(super) async fn apply(engine: Arc<Engine>, change: Change, targets: Vec<Targ
     let claims = join_all(targets.into_iter().map(|target| claim(engine, target))).await;
     let mut claims: Vec<_> = claims.into_iter().flatten().collect();
     let planned = match (&change, &mut claims[..]) {
-        (_, []) => return,
+        (Change::ClaimAgain, _) | (_, []) => return,
         (Change::Skip(stored), [claimed, ..]) => skip(engine, stored, claimed).await,
         (&Change::Seek { is_exact, forgets }, _) => {
             seek(engine, &mut claims, is_exact, forgets).await

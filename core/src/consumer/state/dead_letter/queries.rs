@@ -1,6 +1,6 @@
 //! Describes the unfinished dead letters of the owned partitions.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use super::{DeadLetterState, index_id};
 use crate::executor::Scope;
@@ -23,6 +23,12 @@ pub(crate) struct GroupLetterInfo {
 }
 
 impl DeadLetterState {
+    /// Whether the letters of some of these records may be retired for a replay.
+    pub(crate) fn replays(&self, partition: PartitionId, offsets: &Range<Offset>) -> bool {
+        let mut replays = self.indexes_of(partition).filter_map(|(_, owned)| owned.index.replay);
+        replays.any(|replay| replay.from < offsets.end && offsets.start < replay.to)
+    }
+
     /// The unfinished dead letters of a source partition, and its parked or cascading groups.
     pub(crate) fn counts(&self, partition: PartitionId) -> (u64, usize) {
         let counts = self.indexes_of(partition).map(|(_, owned)| owned.index.counts());

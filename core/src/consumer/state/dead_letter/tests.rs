@@ -23,6 +23,7 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
         summary: Vec::new(),
         backlog: 0,
         is_ahead: false,
+        uncommitted_replay: None,
         foreign: Vec::new(),
     };
     state.set_loaded(CLAIM, vec![loaded]);

@@ -1,13 +1,18 @@
 //! Hands partitions over to this same member, for a live seek or skip.
 
+use std::ops::Range;
 use std::time::Instant;
 
+use futures::channel::mpsc::unbounded;
+
 use super::{ClaimFuture, State};
+use crate::ErrorKind;
 use crate::consumer::report::NotMoved;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::seeks::{SeekJob, Target};
+use crate::consumer::state::seeks::{Change, SeekJob, Target};
 use crate::executor::{Revoke, TurnId};
-use crate::types::{Offset, PartitionId};
+use crate::membership::OutOfRange;
+use crate::types::{Claim, Offset, PartitionId};
 
 /// The turns that a partition still has, while a seek drains it.
 #[derive(Clone, Copy)]
@@ -41,6 +46,41 @@ impl State {
             effects.wake_driver = true;
         }
         refused
+    }
+
+    /// Returns whether `out_of_range` may pass these records. It must not if their letters are retired for a replay, so
+    /// the claim then ends. The next one restores the letters of the deleted records.
+    pub(crate) fn begin_out_of_range(
+        &mut self,
+        claim: Claim,
+        offsets: Range<Offset>,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        let (id, offset) = (claim.partition, offsets.start);
+        if !self.assignment.owns(claim) || !self.dead_letters.replays(id, &offsets) {
+            return true;
+        }
+        if self.config.options.out_of_range == OutOfRange::Latest {
+            // It also passes records that exist, whose letters a claim would retire again.
+            let error = self.config.error(ErrorKind::Trimmed).in_partition(id).at_offset(offset);
+            let hint = "retention has deleted records during a replay, and `OutOfRange::Latest` would lose their \
+                        dead letters; seek to the earliest or the latest offset, which restores them";
+            self.fail(error.with_hint(hint), effects);
+        }
+        let claims_again = self.seek_obstacle(id).is_none();
+        // A draining partition admits nothing, so its progress stays below these records.
+        if !self.assignment.is_draining(id) {
+            self.start_drain(&[id], now, effects);
+        }
+        if claims_again {
+            let targets = vec![Target { id, offset, replies: unbounded().0 }];
+            let drain_within = Some(self.config.options.drain_within);
+            self.seeks.push(SeekJob { change: Change::ClaimAgain, targets, drain_within });
+            self.seeks.start_drain(id);
+            effects.wake_driver = true;
+        }
+        false
     }
 
     fn seek_obstacle(&self, id: PartitionId) -> Option<NotMoved> {

@@ -39,6 +39,7 @@ fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Inst
         summary: Vec::new(),
         backlog: 0,
         is_ahead: false,
+        uncommitted_replay: None,
         foreign: Vec::new(),
     };
     state.dead_letters.set_loaded(CLAIM, state.config.dead_letter_logs.iter().map(empty).collect());
