@@ -5,9 +5,10 @@ use std::pin::pin;
 
 use futures::executor::block_on;
 use futures::future::select;
+use procession::backend::OneOrMany;
 use procession::{
-    Budget, Class, ConsumerBuilder, ErrorKind, Letters, Offset, OutOfRange, Partition, Policy,
-    SeekTo, SubscriptionOffsets,
+    Appending, Budget, Class, ConsumerBuilder, Error, ErrorKind, LETTER_HEADER, Letters, Log,
+    Offset, OutOfRange, Outcome, Partition, Policy, SeekTo, SubscriptionOffsets,
 };
 use procession_memory::MemoryLog;
 
@@ -252,6 +253,26 @@ fn letters_come_back_after_a_seek_although_the_claim_that_retired_them_committed
 }
 
 #[test]
+fn discarded_letters_do_not_come_back_although_a_crashed_claim_has_listed_them() {
+    let (mut shop, log) = shop(&["a:0"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    seek(&shop, 0);
+    let finishes_nothing = Hooked::new(log.clone()).on_append(|log, batch| {
+        let record = batch.records.as_slice()[0].1.clone();
+        if !record.headers().get(LETTER_HEADER).unwrap().starts_with(b"finished") {
+            return log.append(batch);
+        }
+        let error = Error::new(ErrorKind::Unavailable, "append");
+        Appending::ready(OneOrMany::One(Outcome::Refused(record, error)))
+    });
+    replay_without(&mut shop, Policy::park(finishes_nothing), &[]);
+    assert_eq!(shop.letters(&log), ["3 parked"]);
+    block_on(Letters::new(log.clone()).discard("a")).unwrap();
+    replay_without(&mut shop, Policy::park(log.clone()), &[0]);
+    assert_eq!(abandon_and_redrive(&shop, &log), [""; 0]);
+}
+
+#[test]
 fn letters_come_back_when_retention_passes_an_interrupted_replay() {
     for (commits, to) in [(false, 1), (false, 9), (true, 4), (true, 9)] {
         let (shop, log) = interrupted_replay(commits);
@@ -260,6 +281,7 @@ fn letters_come_back_when_retention_passes_an_interrupted_replay() {
         shop.run_with(builder.out_of_range(OutOfRange::Earliest)).unwrap();
         assert_eq!(shop.done_of("a"), [""; 0]);
         assert_eq!(shop.letters(&log), ["3 parked"], "{commits}, {to}");
+        assert_eq!(shop.warnings_with("back in log"), 1);
         assert_eq!(redrive(&shop, &log), ["0", "1", "2"]);
     }
 }

@@ -107,6 +107,11 @@ impl Loader {
                     "parked or cascaded records are missing; check the log's retention",
                 ));
             }
+            if loaded.uncommitted_replay.is_some() {
+                return Err(undecided(
+                    "a claim has retired dead letters, and has not committed yet",
+                ));
+            }
             let groups_here = loaded.index.groups();
             let held = groups_here
                 .filter(|(group, entry)| entry.kind().holds() || loaded.index.is_redriving(group));
@@ -534,7 +539,7 @@ impl Loading {
     fn apply(&mut self, at: Offset, control: ControlRecord) {
         match &control {
             ControlRecord::Finished { letters, .. } => {
-                self.backlog += letters.covered().min(at.get())
+                self.backlog += letters.covered().min(at.get());
             }
             ControlRecord::Retired { .. } => self.retired.push(at),
             _ => {}

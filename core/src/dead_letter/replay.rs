@@ -13,7 +13,7 @@ use super::reconcile::Uncovered;
 use super::scan::{end_of, for_each, read_next};
 use crate::Error;
 use crate::log::{Batch, Log, Outcome, Position};
-use crate::types::{GroupKey, Offset, Progress, Replay, Stored};
+use crate::types::{Epoch, GroupKey, Offset, Progress, Replay, Stored};
 
 /// A letter that is finished because its record is delivered again.
 pub(crate) struct Retired {
@@ -57,34 +57,35 @@ pub(crate) fn retire(letters: &[Retired], claimed: Offset) -> (Option<Replay>, V
 /// later. `committed` is the replay of the checkpoint, and the progress that it has made.
 pub(crate) async fn unfinished_letters(
     log: &dyn Log,
-    LoadRequest { key, partition, claimed, reconciler, .. }: &LoadRequest,
+    LoadRequest { key, epoch, partition, claimed, reconciler, control_records, .. }: &LoadRequest,
     lists_from: Offset,
     committed: Option<&(Replay, Progress)>,
 ) -> Result<Vec<Retired>, Error> {
     let earliest = end_of(log, *partition, Position::Earliest).await?;
-    // `later` is from claims that committed nothing, and so ran no turn. `finished` predates their retiring.
-    let (mut listed, mut later) = (OffsetSet::default(), OffsetSet::default());
-    let (mut committed_by, mut is_later) = (None, committed.is_none());
+    let (mut claims, mut last) = (Vec::new(), ClaimLists::default());
     let (mut first, mut end) = (*claimed, Offset::ZERO);
     let read_list = |stored: Stored| match ControlRecord::read(&stored) {
         Some((origin, _)) if origin != **key => {}
-        Some((_, ControlRecord::Claimed { epoch })) if stored.offset == lists_from => {
-            committed_by = Some(epoch);
-        }
-        Some((_, ControlRecord::Claimed { epoch })) => {
-            is_later |= committed_by.is_some_and(|committed| committed < epoch);
+        Some((_, ControlRecord::Claimed { epoch })) if last.epoch < Some(epoch) => {
+            let next = ClaimLists { epoch: Some(epoch), ..ClaimLists::default() };
+            let previous = std::mem::replace(&mut last, next);
+            claims.extend((stored.offset != lists_from).then_some(previous));
         }
         Some((_, ControlRecord::Retired { letters })) => {
-            let list = if is_later { &mut later } else { &mut listed };
             for (from, to) in letters.iter() {
-                list.add(from, to);
+                last.retired.add(from, to);
                 (first, end) = (first.min(from), end.max(to));
             }
         }
-        _ => {}
+        Some((_, control)) => last.add_finished(&control),
+        None => {}
     };
     let from = lists_from.max(earliest);
     for_each(log, *partition, from, *claimed, read_list).await.map_err(retry_if_trimmed)?;
+    // This claim has listed those that it has retired itself.
+    let mut own = ClaimLists { epoch: Some(*epoch), ..ClaimLists::default() };
+    control_records.iter().for_each(|control| own.add_finished(control));
+    claims.extend([last, own]);
 
     let isolated = committed.and_then(|(_, it)| it.isolated_under(reconciler.tenants()));
     let mut letters = BTreeMap::new();
@@ -95,8 +96,10 @@ pub(crate) async fn unfinished_letters(
             || isolated.as_ref().is_some_and(|it| it.covers(record.offset, record.key()))
     };
     let read_letter = |stored: Stored| {
-        let (at, is_listed) = (stored.offset, listed.contains(stored.offset));
-        if (is_listed || later.contains(at))
+        // Only the first claim can have committed. Its progress predates the lists of the others.
+        let (at, is_listed) = (stored.offset, claims[0].retired.contains(stored.offset));
+        if claims.iter().any(|claim| claim.retired.contains(at))
+            && !claims.iter().any(|claim| claim.has_dropped(at))
             && let Some(Letter { stored: record, .. }) = Letter::read(&stored)
             && !(reconciler.is_skipped(record.offset) || is_listed && is_finished(&record))
         {
@@ -107,6 +110,29 @@ pub(crate) async fn unfinished_letters(
     let from = first.max(earliest);
     for_each(log, *partition, from, end, read_letter).await.map_err(retry_if_trimmed)?;
     Ok(letters.into_values().collect())
+}
+
+/// The letters that the control records of one claim name.
+#[derive(Default)]
+struct ClaimLists {
+    epoch: Option<Epoch>,
+    retired: OffsetSet,
+    finished: OffsetSet,
+}
+
+impl ClaimLists {
+    fn add_finished(&mut self, control: &ControlRecord) {
+        if let ControlRecord::Finished { letters, epoch } = control
+            && self.epoch == Some(*epoch)
+        {
+            letters.iter().for_each(|(from, to)| self.finished.add(from, to));
+        }
+    }
+
+    /// Whether it has discarded or redriven the letter. An earlier claim may have listed it and then crashed.
+    fn has_dropped(&self, at: Offset) -> bool {
+        self.finished.contains(at) && !self.retired.contains(at)
+    }
 }
 
 /// Writes the `skipped` letters again, which are sorted by source offset, and returns their number. They count from

@@ -49,6 +49,7 @@ impl<'a> WarningFields<'a> {
             Warning::Skipped { from, .. } => at("skipped", from),
             Warning::ProgressGrows { next, .. } => at("progress_grows", next),
             Warning::DeadLettersRetired { first, .. } => at("dead_letters_retired", first),
+            Warning::DeadLettersRestored { .. } => plain("dead_letters_restored"),
             Warning::KeysNearlyUnique { .. } => plain("keys_nearly_unique"),
             Warning::CircuitOpened { tenant, .. } => {
                 Self { tenant: tenant.as_ref(), ..plain("circuit_opened") }

@@ -389,6 +389,17 @@ pub enum Warning {
         /// The number of retired dead letters.
         records: u64,
     },
+    /// A seek or retention has skipped records whose dead letters were [retired](Self::DeadLettersRetired). The letters
+    /// are back in their log, and parked keys are parked again.
+    #[non_exhaustive]
+    DeadLettersRestored {
+        /// The source partition.
+        partition: PartitionId,
+        /// The name of the dead-letter log.
+        log: String,
+        /// The number of restored dead letters.
+        records: u64,
+    },
     /// The SQL inbox skips records that it has applied before. That is expected for a few records after a crash.
     /// After a seek it means that the replay has no effect. Reported once per claim.
     #[non_exhaustive]
@@ -471,6 +482,7 @@ impl Warning {
             | Self::ProgressFull { partition, .. }
             | Self::DeadLettersLost { partition, .. }
             | Self::DeadLettersRetired { partition, .. }
+            | Self::DeadLettersRestored { partition, .. }
             | Self::Skipped { partition, .. }
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }
@@ -705,6 +717,11 @@ impl fmt::Display for Warning {
                 "partition {partition}: progress was reset to offset {next}; {records} dead letters in log \
                  \"{log}\" were retired, and their records are delivered again; moving the progress beyond \
                  offset {first} would skip them"
+            ),
+            Self::DeadLettersRestored { partition, log, records } => write!(
+                f,
+                "partition {partition}: a seek or retention skipped the replay of {records} dead letters; they are \
+                 back in log \"{log}\"; redrive or discard them"
             ),
             Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
                 f,

@@ -163,13 +163,8 @@ async fn load_index(
                 let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
                 let count = retry(engine, wanted, refused, restore).await?;
                 if count > 0 {
-                    tracing::warn!(
-                        subscription = &*engine.config.subscription,
-                        "partition {}: a seek or retention skipped the replay of {count} dead letters; they are \
-                         back in log \"{}\"; redrive or discard them",
-                        engine.config.describe(partition),
-                        info.name
-                    );
+                    let log = info.name.clone();
+                    engine.warn(&Warning::DeadLettersRestored { partition, log, records: count });
                     // A claim loads only the letters before it.
                     return Ok(LoadedIndex { conflict: Some(epoch), ..loaded });
                 }
