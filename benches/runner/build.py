@@ -49,7 +49,7 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
     folder = prebuilt.resolve() if prebuilt else TARGET / "bin"
     for name in sorted(needed):
         if not prebuilt:
-            build(name, folder)
+            build(name, needed, folder)
         elif not (folder / name).is_file():
             raise BenchmarkError(f"{folder} has no {name}; add it, or leave out --bin-dir to build it")
     if any(arm.startswith("pc-") for arm in arms):
@@ -59,13 +59,13 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
     return folder
 
 
-def build(name: str, folder: Path) -> None:
+def build(name: str, needed: set[str], folder: Path) -> None:
     workspace, binary = PROGRAMS[name]
     if name == BASELINE_BENCHMARKS:
         unpack_baseline()
-    # Selecting both packages gives their dependencies the same features.
+    # Selecting the packages together gives their dependencies the same features, so those are built once.
     packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
-    packages += ["-p", name] if workspace == BENCHES else []
+    packages += [f"-p{other}" for other in needed if PROGRAMS[other][0] == workspace == BENCHES]
     cargo = ["cargo", "build", "--release", *packages, "--bin", binary, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)
