@@ -292,6 +292,25 @@ fn an_outage_of_one_tenant_opens_only_its_breaker_and_parks_nothing() {
 }
 
 #[test]
+fn the_breaker_of_a_tenant_that_has_only_a_redrive_stays_open() {
+    let (site, parked) = (Site::new(1).with("acme", 1, 2), MemoryLog::new(1));
+    site.failure.set(|_| Some(Failure::permanent("closed")));
+    let builder = site.builder().circuit_breaker(CircuitBreaker::default());
+    site.run(builder.on_exhausted(Policy::park(parked.clone())), async |_| {
+        site.sleep(1_000).await;
+        site.failure.set(|_| Some(Failure::unavailable("the database is down")));
+        Letters::new(parked).redrive_all().await.unwrap();
+        site.sleep(60_000).await;
+        let started = site.calls("acme").started;
+        assert!((3..=303).contains(&started), "{started}");
+        site.failure.set(|_| None);
+        site.sleep(10_000).await;
+    });
+    assert_eq!(site.effects.assert_ordered_and_complete(2), 0);
+    assert_eq!(site.warned(|it| matches!(it, Warning::CircuitOpened { .. })), 1);
+}
+
+#[test]
 fn an_outage_of_all_tenants_spends_no_attempts_and_a_bad_record_then_reaches_the_policy() {
     for tenants in [20, 150] {
         let site = (0..tenants).fold(Site::new(1), |site, n| site.with(&format!("t{n}"), 2, 4));

@@ -12,6 +12,8 @@ use crate::outputs::Attempt;
 use crate::scenario::{Feature, Handling, Id, Key, Scenario};
 
 pub(crate) const KEY_HEADER: &str = "entity";
+/// Far more than any scenario records.
+const EVENTS_MAX: usize = 1_000_000;
 
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
@@ -51,6 +53,11 @@ impl World {
     /// Records a member's event. Returns `false` instead if the member has crashed.
     pub(crate) fn record_of(&self, member: Member, event: Event) -> bool {
         let mut state = self.state();
+        // A loop within one poll lets no virtual time pass, so no timeout would end it.
+        if state.events.len() > EVENTS_MAX && matches!(event, Event::Began { .. }) {
+            drop(state);
+            panic!("seed {} starts turns in a busy loop", self.scenario.seed);
+        }
         let is_alive = !state.crashed.contains(&member);
         if matches!(event, Event::Crashed(_)) {
             state.crashed.insert(member);

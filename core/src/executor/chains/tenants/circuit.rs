@@ -21,6 +21,7 @@ pub(super) struct Circuit {
 struct Open {
     probe_every: Nanos,
     next_probe: Nanos,
+    failed_at: Nanos,
     /// Probes that need not wait for `next_probe`.
     permits: usize,
     successes: usize,
@@ -56,6 +57,13 @@ impl Circuit {
         self.open.as_ref().filter(|open| open.permits == 0).map_or(0, |open| open.next_probe)
     }
 
+    /// Until when an idle tenant must be remembered. Between two attempts of a redrive, it has no chain and no turn.
+    pub(super) fn needed_until(&self) -> Nanos {
+        let until =
+            |open: &Open| open.next_probe.max(open.failed_at).saturating_add(open.probe_every);
+        self.open.as_deref().map_or(0, until)
+    }
+
     pub(super) fn started(&mut self, now: Nanos) {
         match &mut self.open {
             Some(open) if open.permits > 0 => open.permits -= 1,
@@ -84,7 +92,7 @@ impl Circuit {
         let next_probe = now.saturating_add(probe_every);
         let new = || Box::new(Open { probe_every, next_probe, ..Open::default() });
         let open = self.open.get_or_insert_with(new);
-        open.is_common = !is_own;
+        (open.is_common, open.failed_at) = (!is_own, now);
         truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
     }
 

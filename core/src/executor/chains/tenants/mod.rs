@@ -27,7 +27,7 @@ pub(super) struct Tenants {
     options: TenantOptions,
     paused: HashSet<GroupKey>,
     concurrency: usize,
-    /// The tenants that have chains or turns, or whose rate is still used up.
+    /// The tenants that have chains or turns, or whose rate or circuit breaker still applies.
     ids: HashMap<GroupKey, u32>,
     all: Vec<Tenant>,
     free: Vec<u32>,
@@ -290,7 +290,11 @@ impl Tenants {
             self.redrives_due.remove(&id);
         }
         let is_idle = tenant.chains + tenant.share.running() + tenant.redrives.len() == 0;
-        let wake_at = if is_idle { tenant.share.rested_at() } else { not_before };
+        let wake_at = if is_idle {
+            tenant.share.rested_at().max(tenant.circuit.needed_until())
+        } else {
+            not_before
+        };
         let is_timed = (is_idle || tenant.has_work()) && self.now < wake_at && wake_at < Nanos::MAX;
         let timer = is_timed.then_some(wake_at);
         let before = std::mem::replace(&mut tenant.timer, timer);
