@@ -34,9 +34,7 @@ impl MetadataClient {
     /// the client is replaced, because it may never reconnect (see `native::Rebootstrap`).
     pub(crate) fn metadata(&self, topic: &str, deadline: Instant) -> KafkaResult<Metadata> {
         loop {
-            let left = time_left(deadline);
-            let within = (left / 2).max(REQUEST_TIMEOUT_MIN);
-            match self.client().fetch_metadata(Some(topic), within) {
+            match self.client().fetch_metadata(Some(topic), request_timeout(deadline)) {
                 Ok(found) if found.brokers.is_empty() && sleep_before_retry(deadline) => {}
                 Err(cause) => match cause.rdkafka_error_code() {
                     Some(code) if is_no_response(code) && Instant::now() < deadline => {
@@ -76,6 +74,11 @@ impl MetadataClient {
         drop(old);
         Ok(())
     }
+}
+
+/// Leaves time for another attempt with a new client.
+pub(super) fn request_timeout(deadline: Instant) -> Duration {
+    (time_left(deadline) / 2).max(REQUEST_TIMEOUT_MIN)
 }
 
 /// Sleeps briefly and returns `true`, unless `deadline` has passed. Brokers do not announce

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use procession_core::{CleanupPolicy, Error, ErrorKind};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::client::{MetadataClient, sleep_before_retry};
+use super::client::{MetadataClient, request_timeout, sleep_before_retry};
 use crate::config::KafkaOptions;
 use crate::native::{
     TopicId, controller, create_partitions, create_topic, topic_config, topic_ids,
@@ -64,11 +64,15 @@ pub(crate) fn describe(
         return Err(Code::NotController);
     }
     loop {
-        let left = time_left(deadline);
-        match topic_config(&metadata_client.client(), topic, left).map_err(|(code, _)| code) {
+        let within = request_timeout(deadline);
+        match topic_config(&metadata_client.client(), topic, within).map_err(|(code, _)| code) {
             // A new topic reaches the brokers one by one.
             Err(Code::UnknownTopicOrPartition | Code::BrokerTransportFailure)
                 if sleep_before_retry(deadline) => {}
+            Err(code @ Code::OperationTimedOut) if sleep_before_retry(deadline) => {
+                metadata_client.reconnect().map_err(|_| code)?;
+                return describe(metadata_client, topic, deadline);
+            }
             answer => return answer.map(TopicConfig),
         }
     }
@@ -115,7 +119,7 @@ pub(crate) fn identify(
     deadline: Instant,
 ) -> Result<Vec<Option<TopicId>>, Code> {
     loop {
-        let left = time_left(deadline).max(Duration::from_secs(1));
+        let left = request_timeout(deadline);
         let client = metadata_client.client();
         let answer = client.request(left, |within| topic_ids(client.client(), topics, within));
         let code =
@@ -125,10 +129,13 @@ pub(crate) fn identify(
                 Ok(None) => Code::UnknownTopicOrPartition,
                 Err(code) => code,
             };
-        if kind_of(code) == ErrorKind::Denied || !sleep_before_retry(deadline) {
+        let is_last = kind_of(code) == ErrorKind::Denied || !sleep_before_retry(deadline);
+        if is_last || code == Code::OperationTimedOut {
             // The client may never reconnect (see `native::Rebootstrap`). If replacing it fails,
             // the next request reports the error.
             let _ = metadata_client.reconnect();
+        }
+        if is_last {
             return Err(code);
         }
     }
