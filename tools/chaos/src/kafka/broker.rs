@@ -46,7 +46,12 @@ pub(super) fn script() -> PathBuf {
 /// Restarts, pauses or resumes the broker that lives there.
 pub(super) fn operate(what: &str, state: &Path) -> Result<(), BoxError> {
     let mut command = Command::new(script());
-    command.arg(what).arg("--state").arg(state).stdin(Stdio::null()).stdout(Stdio::null());
+    command
+        .args(what.split(' '))
+        .arg("--state")
+        .arg(state)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
     let output = command.output()?;
     if output.status.success() {
         return Ok(());
@@ -63,6 +68,10 @@ fn client(addresses: &str) -> ClientConfig {
 }
 
 impl Broker {
+    pub(super) fn nodes(&self) -> u32 {
+        self.addresses.split(',').count() as u32
+    }
+
     pub(super) fn reach(addresses: String) -> Result<Self, BoxError> {
         let state = std::env::var_os("PROCESSION_KAFKA_STATE").filter(|state| !state.is_empty());
         // procession's first client disables OpenSSL's cleanup at exit, which can abort the process while
@@ -79,7 +88,8 @@ impl Broker {
         partitions: i32,
         properties: &[(&str, &str)],
     ) -> Result<(), BoxError> {
-        let mut new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
+        let mut new =
+            NewTopic::new(topic, partitions, TopicReplication::Fixed(self.nodes().cast_signed()));
         for (name, value) in properties {
             new = new.set(name, value);
         }

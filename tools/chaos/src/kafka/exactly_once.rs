@@ -1,5 +1,7 @@
 //! Three members copy the permit events to another topic under `exactly_once`, while they are killed and frozen and the
-//! broker restarts. The Java client then reads that topic.
+//! brokers restart one by one. The Java client then reads that topic.
+//!
+//! It needs replicas to pass: Kafka skips the transaction markers of a partition that has no leader.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -14,8 +16,8 @@ use futures::future::try_join_all;
 use procession_core::{BoxError, Failure, Output, Record, Retry, Turn};
 use procession_kafka::{KafkaLog, KafkaOptions};
 
-use super::broker::{Broker, operate};
-use super::with_a_broker;
+use super::broker::{Broker, Reached, operate};
+use super::with_brokers;
 use crate::interrupt::Interrupt;
 use crate::process::{End, Process};
 
@@ -31,7 +33,7 @@ pub(crate) struct ExactlyOnce {
     /// How many members are killed. One is also frozen after every tenth kill
     #[arg(long, default_value_t = 100)]
     kills: u32,
-    /// How often the broker is restarted; needs PROCESSION_KAFKA_STATE
+    /// How often a broker is restarted; needs PROCESSION_KAFKA_STATE
     #[arg(long, default_value_t = 4)]
     restarts: u32,
     /// Of the victims and the pauses; random unless given
@@ -61,7 +63,7 @@ type ByKey = HashMap<String, Vec<String>>;
 /// Runs, prints the counts, and says whether they are good.
 pub(crate) fn run(args: &ExactlyOnce) -> Result<bool, BoxError> {
     let Some(addresses) = std::env::var("PROCESSION_KAFKA").ok().filter(|at| !at.is_empty()) else {
-        return Err(with_a_broker().into());
+        return Err(with_brokers("3").into());
     };
     let seed = args.seed.unwrap_or_else(|| Rng::new().u64(..1 << 32));
     println!("seed={seed}");
@@ -86,12 +88,20 @@ pub(crate) fn run(args: &ExactlyOnce) -> Result<bool, BoxError> {
     let [found, written] = ["read_committed", "read_uncommitted"]
         .map(|isolation| read_with_java(&broker.addresses, &outputs_of(&name), isolation));
     let (found, count) = (found?, |all: &ByKey| all.values().map(Vec::len).sum::<usize>());
-    let aborted = count(&written?) - count(&found);
+    let written = written?;
+    let aborted = count(&written) - count(&found);
     let [lost, duplicates, reordered] = compare(&sent, &found);
     println!(
         "records={} {faults} aborted={aborted} lost={lost} duplicates={duplicates} reordered={reordered}",
         count(&sent)
     );
+    if sent != found {
+        // These tell a fault of the sender, or a last member that stopped early, from one of the transactions.
+        let source = read_with_java(&broker.addresses, &name, "read_uncommitted")?;
+        let lag: i64 = broker.reached(&name, &name)?.iter().map(Reached::lag).sum();
+        let [unwritten, ..] = compare(&sent, &written);
+        eprintln!("source_records={} lag={lag} never_written={unwritten}", count(&source));
+    }
     // Without aborted outputs, no fault has met a transaction.
     Ok(sent == found && aborted > 0)
 }
@@ -150,7 +160,7 @@ fn inflict(
         }
         if restarts < kills * (args.restarts + 1) / args.kills {
             let state = broker.state.as_ref().ok_or("restarts need PROCESSION_KAFKA_STATE")?;
-            operate("restart", state)?;
+            operate(&format!("restart --node {}", 1 + restarts % broker.nodes()), state)?;
             restarts += 1;
         } else if freezes < kills / 10 {
             members[seat].stop()?;

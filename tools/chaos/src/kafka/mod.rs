@@ -76,7 +76,7 @@ const CALM_PATIENCE: Duration = Duration::from_secs(180);
 /// If the run could not take place, or the history could not be judged.
 pub(crate) fn run(args: &Kafka) -> Result<bool, BoxError> {
     let Some(addresses) = std::env::var("PROCESSION_KAFKA").ok().filter(|at| !at.is_empty()) else {
-        return Err(with_a_broker().into());
+        return Err(with_brokers("1").into());
     };
     let seed = args.seed.unwrap_or_else(|| Rng::new().u64(..1 << 32));
     println!("seed={seed}");
@@ -97,15 +97,19 @@ pub(crate) fn run(args: &Kafka) -> Result<bool, BoxError> {
     Ok(verdict.is_good())
 }
 
-/// Begins again as the command of a script that starts a broker for it, and stops it in the end.
+/// Begins again as the command of a script that starts brokers for it, and stops them in the end.
 /// Returns only if that cannot be.
-fn with_a_broker() -> std::io::Error {
+fn with_brokers(count: &str) -> std::io::Error {
     let me = match std::env::current_exe() {
         Ok(me) => me,
         Err(error) => return error,
     };
     let arguments = std::env::args_os().skip(1);
-    Command::new(broker::script()).args(["run", "--"]).arg(me).args(arguments).exec()
+    Command::new(broker::script())
+        .args(["run", "--brokers", count, "--"])
+        .arg(me)
+        .args(arguments)
+        .exec()
 }
 
 struct Run<'a> {
