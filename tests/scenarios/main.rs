@@ -68,12 +68,15 @@ fn seeds_that_found_rare_faults_pass() {
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
         check(seed..seed + 1, |seed| Scenario::draw(seed, false));
     }
-    // Retention between the drain of a live seek and its commit, and a replay that starts twice.
-    for seed in [219, 244, 96] {
+    // Retention between the drain of a live seek and its commit, and a replay that starts twice. A drain before a
+    // failed record is parked, and retention that passes a read of the claim before a seek.
+    for seed in [219, 244, 96, 3150, 3645] {
         check(seed..seed + 1, |seed| {
             Scenario::draw(seed, false).with_options().with_live_commands()
         });
     }
+    // An outage of a tenant that has only a redrive.
+    check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
     // A seek abandons a replay of parked records, whose keys a resize has moved.
     check(1837..1838, |seed| Scenario::draw(seed, false).with_options().with_delay());
     check(3284..3285, |seed| {

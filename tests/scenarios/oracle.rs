@@ -41,6 +41,8 @@ struct Record {
     detached: bool,
     /// It was only waiting during a release, so it may have become no letter at all.
     may_be_in_source: bool,
+    /// A live skip has drained its partition since it failed, perhaps before its letter was written.
+    may_lack_letter: bool,
     /// `park_when_full` has reported it. A turn that was taken before can still begin.
     is_being_parked: bool,
     /// A skip reported it as finished, so only a redrive may run it.
@@ -224,7 +226,7 @@ impl<'a> Model<'a> {
         let record = self.record(id);
         record.failed &= std::mem::take(&mut record.is_being_parked) && !redriven;
         record.detached &= redriven;
-        record.may_be_in_source = false;
+        (record.may_be_in_source, record.may_lack_letter) = (false, false);
         let rule = match record.need {
             Need::Never(rule) => rule,
             Need::Done => "ran again or late without a crash",
@@ -258,7 +260,11 @@ impl<'a> Model<'a> {
                 }
                 _ if is_before || !is_ordered || self.scenario.filters(other) => {}
                 // It may still run, until its successor has succeeded.
-                Need::Must | Need::May if other < id && replaces && !(parks && record.failed) => {
+                Need::Must | Need::May
+                    if other < id
+                        && replaces
+                        && (!(parks && record.failed) || record.may_lack_letter) =>
+                {
                     (record.need, record.succeeded, record.failed) = (Need::May, false, false);
                 }
                 Need::Must if other < id => {
@@ -411,7 +417,14 @@ impl<'a> Model<'a> {
                 self.change(&[*letter], |it| it.version = *version);
             }
             Reply::Skipped { id, was_finished: true } => self.record(*id).finished = true,
-            Reply::Skipped { id, .. } => self.record(*id).need = SKIPPED,
+            Reply::Skipped { id, .. } => {
+                self.record(*id).need = SKIPPED;
+                let partition = |id| self.places.get(id).map(|(partition, _)| *partition);
+                for (other, record) in self.records.iter_mut().filter(|_| !self.members.is_empty())
+                {
+                    record.may_lack_letter |= record.failed && partition(other) == partition(id);
+                }
+            }
             Reply::Moved { to, letters, kept } => self.moved(to, letters, kept.as_ref()),
             _ => {}
         }

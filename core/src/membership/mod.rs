@@ -286,6 +286,13 @@ pub trait Inlet: Send + Sync {
         let _ = log;
     }
 
+    /// Whether the consumer still has this claim; by default always. A live seek ends a claim some time before it
+    /// [starts](Seat::start) the next, and a read that fails meanwhile is no error.
+    fn owns(&self, claim: Claim) -> bool {
+        let _ = claim;
+        true
+    }
+
     /// Whether the consumer has stopped and starts no more turns. A turn that is blocked inside a
     /// poll may still be running; the consumer drops its seat when the last one ends.
     fn is_over(&self) -> bool;

@@ -88,6 +88,10 @@ impl Inlet for EngineInlet {
         self.0.remove_log(log);
     }
 
+    fn owns(&self, claim: Claim) -> bool {
+        self.0.locked(|state| state.assignment().owns(claim))
+    }
+
     fn is_over(&self) -> bool {
         self.0.is_closed()
     }

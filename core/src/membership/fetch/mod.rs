@@ -119,6 +119,10 @@ async fn skip_trimmed(
     wants: &[(Claim, Want)],
     error: Error,
 ) -> Result<(), Error> {
+    // A seek or the next owner may have let retention pass the position.
+    if fetcher.stop_ended(wants) {
+        return Ok(());
+    }
     let to = match out_of_range {
         OutOfRange::Fail => {
             return Err(error.with_hint(

@@ -138,6 +138,14 @@ impl Fetcher {
         true
     }
 
+    /// Stops reading for those of these claims that have ended, and returns whether there are any.
+    pub(super) fn stop_ended(&self, wants: &[(Claim, Want)]) -> bool {
+        let claims = wants.iter().map(|(claim, _)| *claim);
+        let ended: Vec<_> = claims.filter(|claim| !self.inlet.owns(*claim)).collect();
+        lock(&self.positions).retain(|_, position| !ended.contains(&position.claim));
+        !ended.is_empty()
+    }
+
     /// Reports that `from..to` is skipped, and moves the fetch position to `to`.
     pub(super) fn skip(&self, claim: Claim, from: Offset, to: Offset) {
         self.inlet.event(Event::Skipped { claim, from, to });
