@@ -102,6 +102,7 @@ impl Driver {
         patiently(&world, "the last calls", self.heal()).await?;
         self.wait_until(|model, letters| model.is_settled(letters), false).await?;
         self.wait_until(|model, letters| model.is_drained(letters), true).await?;
+        world.state().is_ending = true;
         // Another run must find nothing to do.
         let (wait, trim) = (Step::WaitMs(200), Step::Run(Command::Trim));
         for step in [wait, Step::StopAll, trim, Step::Start, wait, Step::StopAll] {

@@ -13,14 +13,17 @@ pub(crate) struct Attempt {
     pub(crate) id: Id,
     pub(crate) key: Key,
     pub(crate) is_redriven: bool,
+    /// The length of the history when the turn had begun.
+    began_at: usize,
     /// The length of the history when the turn had ended, if this record succeeded.
     pub(crate) succeeded_at: Option<usize>,
 }
 
 /// Notes an attempt of the record with this payload, and returns its index and its output.
 pub(crate) fn attempt(world: &World, payload: &[u8], is_redriven: bool) -> (usize, Record) {
+    let began_at = world.state().events.len();
     let ((id, key, _), attempts) = (decode(payload), &mut world.state().attempts);
-    attempts.push(Attempt { id, key, is_redriven, succeeded_at: None });
+    attempts.push(Attempt { id, key, is_redriven, began_at, succeeded_at: None });
     (attempts.len() - 1, Record::new(key.to_string(), (attempts.len() - 1).to_string()))
 }
 
@@ -61,7 +64,7 @@ fn check_stored(
     let (mut seen, mut newest, mut since_seek) =
         (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
     for (index, event_id) in stored {
-        let Attempt { id, key, is_redriven, succeeded_at } = attempts[*index];
+        let Attempt { id, key, is_redriven, succeeded_at, .. } = attempts[*index];
         let is_new = seen.insert(index);
         // After a resize, a key's dead letters are redriven in their old partition, beside its new records.
         let is_ordered = is_new && !(is_redriven && is_resized);
@@ -104,9 +107,10 @@ fn check_complete(
             Event::Returned(Reply::Moved { .. } | Reply::Discarded { .. } | Reply::Unknown) => true,
             _ => false,
         };
-        let later = &events[at..];
+        // A command also covers a record whose turn is running.
+        let (later, since_start) = (&events[at..], &events[last[id].began_at..]);
         let is_excused = later.iter().any(is_interrupted)
-            && (world.scenario.has(Feature::KeepNewest) || later.iter().any(passes));
+            && (world.scenario.has(Feature::KeepNewest) || since_start.iter().any(passes));
         if !sent.contains(id) && !is_excused {
             return Err(Fault::new("output lost", format!("record {id}")));
         }

@@ -63,7 +63,8 @@ impl Transactions {
         // The test's stream ends at a delivery whose claim is gone, and a live command at a new claim.
         let may_reclaim =
             ![Feature::Stream, Feature::Live].iter().any(|it| self.world.scenario.has(*it));
-        let fate = if outputs.iter().all(Vec::is_empty) { 9 } else { random.u8(..10) };
+        let succeeds = outputs.iter().all(Vec::is_empty) || self.world.state().is_ending;
+        let fate = if succeeds { 9 } else { random.u8(..10) };
         match fate {
             0 => {
                 self.world.record(Event::Aborted);

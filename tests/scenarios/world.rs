@@ -32,6 +32,8 @@ pub(crate) struct State {
     pub(crate) outage_until: Option<Instant>,
     /// A live seek or skip has not been recorded yet, so claims wait.
     pub(crate) holds_claims: bool,
+    /// No more transactions fail, because no later run would repeat their records.
+    pub(crate) is_ending: bool,
     pub(crate) attempts: Vec<Attempt>,
     crashed: BTreeSet<Member>,
 }
