@@ -112,6 +112,19 @@ fn a_skip_after_a_crash_keeps_parked_groups_parked() {
 }
 
 #[test]
+fn a_group_continues_after_a_skip_of_the_record_that_parked_it_before_a_crash() {
+    for (offset, done, left) in [(0, &["1", "2"][..], &[][..]), (3, &[], &["2 parked"])] {
+        let (mut shop, log) = shop(&["a:0"]);
+        crash_after_parking(&mut shop, &log);
+        let skip = offsets(&shop).skip(Partition::new(0), Offset::new(offset));
+        assert!(!block_on(skip.execute()).unwrap().was_finished);
+        shop.run(Policy::park(log.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), done);
+        assert_eq!(shop.letters(&log), left);
+    }
+}
+
+#[test]
 fn dead_letters_come_back_when_a_seek_abandons_their_replay() {
     for policy in [Policy::park as fn(MemoryLog) -> Policy, Policy::dead_letter] {
         for (replayed, to, left) in [(0, 9, "0 1 2"), (1, 9, "1 2"), (0, 4, "0 1 2"), (3, 9, "")] {

@@ -75,6 +75,10 @@ fn seeds_that_found_rare_faults_pass() {
             Scenario::draw(seed, false).with_options().with_live_commands()
         });
     }
+    // Transactions that fail at the very end, and a skip of a record that was parked just before a crash.
+    for seed in [3065, 3582, 3915, 4025] {
+        check(seed..seed + 1, |seed| Scenario::draw(seed, false).with_options().with_outputs());
+    }
     // An outage of a tenant that has only a redrive.
     check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
     // A seek abandons a replay of parked records, whose keys a resize has moved.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{ControlRecord, Fate, Group, GroupEntry, Letter, PartitionIndex, Phase};
+use super::{ControlRecord, Fate, Group, GroupEntry, Letter, PartitionIndex, Phase, Target};
 use crate::types::{Epoch, LetterKind, Offset};
 
 /// What to do with a letter that a redrive scan has read.
@@ -80,6 +80,13 @@ impl PartitionIndex {
             .into_iter()
             .map(|(letter, group)| ControlRecord::Extended { letter, group, epoch })
             .collect()
+    }
+
+    /// The command that lets a group continue without its letter at `at`, if that holds further letters.
+    pub(crate) fn redrive_after(&self, at: Offset, group: &Group) -> Option<ControlRecord> {
+        let entry = self.groups.get(group)?;
+        (entry.first == at && entry.letters > 1 && entry.kind().holds())
+            .then(|| ControlRecord::Redrive(Target::Group(group.clone()), Some(entry.last.after())))
     }
 
     /// The number of owners in a row that ended uncleanly while they made no progress with their redrives.

@@ -214,8 +214,17 @@ async fn load_index(
         for control in records {
             write(&control).await?;
         }
+        // A group continues after a skipped record, also if a crash has left its successors parked.
+        let is_followed = |head: &Uncovered| {
+            absorbed.iter().any(|it| it.waits && it.stored.key() == head.stored.key())
+        };
+        let heads = retired.iter().filter(|it| it.is_skipped && it.kind.holds() && is_followed(it));
+        let mut controls: Vec<_> = heads
+            .filter_map(|it| loaded.index.redrive_after(it.at, &it.stored.key().cloned()))
+            .collect();
         let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
-        for control in finished_records(&letters.collect::<Vec<_>>(), epoch) {
+        controls.extend(finished_records(&letters.collect::<Vec<_>>(), epoch));
+        for control in controls {
             write(&control).await?;
             request.control_records.push(control);
         }
