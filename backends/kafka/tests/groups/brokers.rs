@@ -8,9 +8,7 @@ use std::time::Duration;
 use procession_core::{ConsumerBuilder, ErrorKind, HealthProblem, Record};
 use procession_kafka::Protocol;
 use procession_memory::MemoryStore;
-use rdkafka::TopicPartitionList;
 use rdkafka::bindings::rd_kafka_topic_partition_get_leader_epoch;
-use rdkafka::consumer::Consumer;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
 use crate::QUICK;
@@ -215,9 +213,7 @@ fn commits_carry_the_leader_epoch_across_runs() {
     for records in [3, 0, 2] {
         site.fill(1, records);
         assert_eq!(site.finish("m"), records as u64);
-        let mut list = TopicPartitionList::new();
-        list.add_partition(&site.topic, 0);
-        let list = site.outsider().committed_offsets(list, PATIENCE).unwrap();
+        let list = site.committed_list(1);
         // SAFETY: the list is alive, and has one element.
         let epoch = unsafe { rd_kafka_topic_partition_get_leader_epoch((*list.ptr()).elems) };
         assert_eq!(epoch, 0);

@@ -258,13 +258,25 @@ impl Site {
 
     /// What is committed of the first partitions, as anybody sees it: the offset, and the metadata.
     pub(crate) fn committed(&self, partitions: i32) -> Vec<(i64, String)> {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_range(&self.topic, 0, partitions - 1);
-        let found = self.outsider().committed_offsets(list, PATIENCE).unwrap();
+        let found = self.committed_list(partitions);
         let committed = |element: TopicPartitionListElem<'_>| {
             (element.offset().to_raw().unwrap(), element.metadata().to_owned())
         };
         found.elements().into_iter().map(committed).collect()
+    }
+
+    /// Asks again after an error: a broker that has just started is not yet the group's coordinator.
+    pub(crate) fn committed_list(&self, partitions: i32) -> TopicPartitionList {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range(&self.topic, 0, partitions - 1);
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match self.outsider().committed_offsets(list.clone(), PATIENCE) {
+                Ok(found) => return found,
+                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
     }
 
     /// A plain client that names the group and has not joined it.

@@ -10,6 +10,7 @@ use procession_kafka::KafkaLog;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::error::KafkaResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
@@ -165,9 +166,10 @@ impl Broker {
         let partitions = self.partitions(&consumer, topic)?;
         let mut list = TopicPartitionList::new();
         list.add_partition_range(topic, 0, partitions as i32 - 1);
-        let committed = consumer.committed_offsets(list, ANSWER_WITHIN)?;
+        let committed = retry(|| consumer.committed_offsets(list.clone(), ANSWER_WITHIN))?;
         let reached = committed.elements().into_iter().map(|element| {
-            let (_, end) = consumer.fetch_watermarks(topic, element.partition(), ANSWER_WITHIN)?;
+            let (_, end) =
+                retry(|| consumer.fetch_watermarks(topic, element.partition(), ANSWER_WITHIN))?;
             let committed = match element.offset() {
                 Offset::Offset(offset) => Some(offset),
                 _ => None,
@@ -182,17 +184,11 @@ impl Broker {
         let consumer = self.outsider(group)?;
         let mut ends = TopicPartitionList::new();
         for partition in 0..self.partitions(&consumer, topic)? as i32 {
-            let (_, end) = consumer.fetch_watermarks(topic, partition, ANSWER_WITHIN)?;
+            let (_, end) = retry(|| consumer.fetch_watermarks(topic, partition, ANSWER_WITHIN))?;
             ends.add_partition_offset(topic, partition, Offset::Offset(end))?;
         }
-        let until = Instant::now() + ANSWER_WITHIN;
         // Until the group has given up on those who were killed.
-        while let Err(error) = consumer.commit(&ends, CommitMode::Sync) {
-            if Instant::now() > until {
-                return Err(error.into());
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        retry(|| consumer.commit(&ends, CommitMode::Sync))?;
         Ok(())
     }
 
@@ -215,4 +211,15 @@ impl Broker {
 fn patient() -> AdminOptions {
     let within = Some(ANSWER_WITHIN);
     AdminOptions::new().request_timeout(within).operation_timeout(within)
+}
+
+/// A broker that has just started refuses requests until it leads its partitions and groups.
+fn retry<T>(request: impl Fn() -> KafkaResult<T>) -> KafkaResult<T> {
+    let until = Instant::now() + ANSWER_WITHIN;
+    loop {
+        match request() {
+            Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(200)),
+            response => return response,
+        }
+    }
 }
