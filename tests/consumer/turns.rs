@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use procession::{
-    Budget, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, Offset, OffsetStore,
-    Order, OutOfRange, Partition, Position, Progress, Record, Retry, Turn, Warning,
+    Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, Offset,
+    OffsetStore, Order, OutOfRange, Partition, Position, Progress, Record, Retry, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -538,6 +538,53 @@ fn records_that_retention_removed_stop_the_run_unless_it_may_go_on_without_them(
         let [Warning::Skipped { from, to: on, .. }] = warned[..] else { panic!("{warned:?}") };
         assert_eq!((from, on), (Offset::new(1), Offset::new(to)));
         assert_eq!(world.block_on(progress(&log.inner, &store)).next, Offset::new(100));
+    }
+}
+
+/// When offset 0 finishes, the commit moves to 900, ahead of the reader. Retention follows the commit.
+#[test]
+fn retention_of_records_that_an_earlier_owner_finished_skips_nothing() {
+    for choice in [OutOfRange::Fail, OutOfRange::Earliest, OutOfRange::Latest] {
+        let world = Virtual::new();
+        let (log, store) = (filled(&world, 1, 5, 1000), MemoryStore::new());
+        let earliest = Arc::new(Mutex::new(Offset::ZERO));
+        let key =
+            Key { subscription: "test".into(), log: log.info().uuid, partition: Partition::new(0) };
+        let shared = (world.clone(), store.clone(), key.clone(), Arc::clone(&earliest));
+        let slow =
+            Hooked::new(trimming(log.clone(), &earliest)).on_read(async move |log, wants, max| {
+                let (world, store, key, earliest) = shared;
+                world.sleep(ms(10_000)).await;
+                let committed = store.read(&key).await?.unwrap();
+                *earliest.lock().unwrap() = committed.next;
+                log.read(&wants, max).await
+            });
+        let skipped = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&skipped);
+        let summary = world.block_on(async {
+            let claimed = store.claim(&key, Epoch::FIRST, Some(Offset::ZERO)).await.unwrap();
+            let (epoch, mut progress) = claimed.unwrap();
+            progress.done.push(Offset::new(1), Offset::new(900));
+            store.commit(&[Commit { key: &key, epoch, progress: &progress }]).await.unwrap();
+            ConsumerBuilder::new("test", slow, store.clone())
+                .runtime(world.clone())
+                .out_of_range(choice)
+                .on_warning(move |warning| {
+                    count.fetch_add(
+                        matches!(warning, Warning::Skipped { .. }).into(),
+                        Ordering::SeqCst,
+                    );
+                })
+                .until_end()
+                .run(|_| async { Ok::<_, Error>(()) })
+                .await
+        });
+        assert!(earliest.lock().unwrap().get() >= 900);
+        assert_eq!(
+            (summary.unwrap().turns_done, skipped.load(Ordering::SeqCst)),
+            (101, 0),
+            "{choice:?}"
+        );
     }
 }
 

@@ -79,6 +79,9 @@ fn seeds_that_found_rare_faults_pass() {
     for seed in [3065, 3582, 3915, 4025] {
         check(seed..seed + 1, |seed| Scenario::draw(seed, false).with_options().with_outputs());
     }
+    // Retention follows a commit that is ahead of the reader.
+    check(1445..1446, |seed| Scenario::draw(seed, false).with_options().with_outputs());
+    check(1693..1694, |seed| Scenario::draw(seed, false).with_options().with_live_commands());
     // An outage of a tenant that has only a redrive.
     check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
     // A seek abandons a replay of parked records, whose keys a resize has moved.

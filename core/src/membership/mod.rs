@@ -286,11 +286,14 @@ pub trait Inlet: Send + Sync {
         let _ = log;
     }
 
-    /// Whether the consumer still has this claim; by default always. A live seek ends a claim some time before it
-    /// [starts](Seat::start) the next, and a read that fails meanwhile is no error.
-    fn owns(&self, claim: Claim) -> bool {
+    /// The offset below which this claim needs no record, or `None` if it has ended. The default is zero.
+    ///
+    /// Ask before applying [`OutOfRange`]. A commit can be ahead of the read position, over records that an earlier
+    /// owner finished, and a live seek ends a claim some time before it [starts](Seat::start) the next. In both cases
+    /// retention may pass the read position without a loss.
+    fn needs_from(&self, claim: Claim) -> Option<Offset> {
         let _ = claim;
-        true
+        Some(Offset::ZERO)
     }
 
     /// Whether the consumer has stopped and starts no more turns. A turn that is blocked inside a

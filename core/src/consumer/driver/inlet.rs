@@ -13,7 +13,7 @@ use crate::consumer::report::Warning;
 use crate::log::Log;
 use crate::membership::{Drain, Event, Inlet};
 use crate::runtime::BoxFuture;
-use crate::types::{Claim, LogId, PartitionId, Progress};
+use crate::types::{Claim, LogId, Offset, PartitionId, Progress};
 
 pub(crate) struct EngineInlet(pub(crate) Arc<Engine>);
 
@@ -88,8 +88,8 @@ impl Inlet for EngineInlet {
         self.0.remove_log(log);
     }
 
-    fn owns(&self, claim: Claim) -> bool {
-        self.0.locked(|state| state.assignment().owns(claim))
+    fn needs_from(&self, claim: Claim) -> Option<Offset> {
+        self.0.locked(|state| state.assignment().snapshot_offset(claim))
     }
 
     fn is_over(&self) -> bool {

@@ -38,6 +38,8 @@ struct Owned {
     admitted: Offset,
     /// The committed offset, and the time of that commit or of the claim.
     committed: (Offset, Instant),
+    /// The offset of the last snapshot, which the store may have before it acknowledges the commit.
+    snapshot_offset: Offset,
     /// How the records that the executor got differ from those that the membership delivered.
     rekeyed: Rekeyed,
     /// The executor's last read window.
@@ -105,6 +107,16 @@ impl<F: Clone> Assignment<F> {
         self.owned.get(&partition).map(|owned| owned.committed)
     }
 
+    pub(crate) fn snapshot_offset(&self, claim: Claim) -> Option<Offset> {
+        self.owned.get(&claim.partition).filter(|it| it.claim == claim).map(|it| it.snapshot_offset)
+    }
+
+    pub(super) fn set_snapshot_offset(&mut self, claim: Claim, next: Offset) {
+        if let Some(owned) = self.get_mut(claim) {
+            owned.snapshot_offset = next;
+        }
+    }
+
     /// Starts a claim for each assigned partition that has none, and returns them in partition order.
     pub(crate) fn start_claims(
         &mut self,
@@ -168,6 +180,7 @@ impl<F: Clone> Assignment<F> {
             cancelled,
             admitted: next,
             committed: (next, now),
+            snapshot_offset: next,
             rekeyed: Rekeyed::default(),
             window: Budget::default(),
             end,

@@ -119,8 +119,14 @@ async fn skip_trimmed(
     wants: &[(Claim, Want)],
     error: Error,
 ) -> Result<(), Error> {
-    // A seek or the next owner may have let retention pass the position.
-    if fetcher.stop_ended(wants) {
+    let earliest = log.ends(Position::Earliest).await?;
+    let at = |ends: &[Offset], want: &Want| ends.get(want.partition.get() as usize).copied();
+    let mut passed = false;
+    for (claim, want) in wants {
+        passed |=
+            fetcher.pass_unneeded(*claim, want.from, at(&earliest, want).unwrap_or(want.from));
+    }
+    if passed {
         return Ok(());
     }
     let to = match out_of_range {
@@ -133,9 +139,7 @@ async fn skip_trimmed(
         OutOfRange::Earliest => Position::Earliest,
         OutOfRange::Latest => Position::End,
     };
-    let earliest = log.ends(Position::Earliest).await?;
     let to = log.ends(to).await?;
-    let at = |ends: &[Offset], want: &Want| ends.get(want.partition.get() as usize).copied();
     let mut skipped = false;
     for (claim, want) in wants {
         let (Some(earliest), Some(to)) = (at(&earliest, want), at(&to, want)) else { continue };

@@ -138,12 +138,16 @@ impl Fetcher {
         true
     }
 
-    /// Stops reading for those of these claims that have ended, and returns whether there are any.
-    pub(super) fn stop_ended(&self, wants: &[(Claim, Want)]) -> bool {
-        let claims = wants.iter().map(|(claim, _)| *claim);
-        let ended: Vec<_> = claims.filter(|claim| !self.inlet.owns(*claim)).collect();
-        lock(&self.positions).retain(|_, position| !ended.contains(&position.claim));
-        !ended.is_empty()
+    /// Passes the records below `earliest` that a claim does not need, and stops reading if it has ended. Returns
+    /// whether that changes the read at `from`.
+    pub(super) fn pass_unneeded(&self, claim: Claim, from: Offset, earliest: Offset) -> bool {
+        let Some(needed) = self.inlet.needs_from(claim) else {
+            lock(&self.positions).retain(|_, position| position.claim != claim);
+            return true;
+        };
+        let (partition, next) = (claim.partition.partition, needed.min(earliest));
+        self.deliver(claim, Chunk { partition, records: Vec::new(), next });
+        from < next
     }
 
     /// Reports that `from..to` is skipped, and moves the fetch position to `to`.

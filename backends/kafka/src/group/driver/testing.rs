@@ -4,18 +4,23 @@ use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use procession_core::{Drain, Error, Event, Inlet, PartitionId};
+use procession_core::{Claim, Drain, Error, Event, Inlet, Offset, PartitionId};
 
 /// An [`Inlet`] for tests that records partition events.
 #[derive(Default)]
-pub(crate) struct RecordingInlet(Mutex<Vec<Event>>, Condvar);
+pub(crate) struct RecordingInlet {
+    events: Mutex<Vec<Event>>,
+    added: Condvar,
+    pub(crate) needs_from: Mutex<u64>,
+}
 
 impl RecordingInlet {
     /// The next event. Panics after a minute without one.
     pub(crate) fn next_event(&self) -> Event {
         let timeout = Duration::from_secs(60);
-        let events = self.0.lock().unwrap();
-        let (mut events, _) = self.1.wait_timeout_while(events, timeout, |e| e.is_empty()).unwrap();
+        let events = self.events.lock().unwrap();
+        let (mut events, _) =
+            self.added.wait_timeout_while(events, timeout, |e| e.is_empty()).unwrap();
         assert!(!events.is_empty(), "no event within {timeout:?}");
         events.remove(0)
     }
@@ -24,8 +29,8 @@ impl RecordingInlet {
 impl Inlet for RecordingInlet {
     fn event(&self, event: Event) {
         if !matches!(event, Event::Live | Event::Waits(_)) {
-            self.0.lock().unwrap().push(event);
-            self.1.notify_all();
+            self.events.lock().unwrap().push(event);
+            self.added.notify_all();
         }
     }
 
@@ -35,6 +40,10 @@ impl Inlet for RecordingInlet {
 
     fn settle(&self, _: &[PartitionId]) -> BoxFuture<'static, Result<(), Error>> {
         unreachable!("no other member joins")
+    }
+
+    fn needs_from(&self, _: Claim) -> Option<Offset> {
+        Some(Offset::new(*self.needs_from.lock().unwrap()))
     }
 
     fn is_over(&self) -> bool {

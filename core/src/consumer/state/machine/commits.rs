@@ -112,6 +112,7 @@ impl State {
         let has_overflow = self.config.options.progress_overflow.is_some();
         let progress = progress.with_raised_epochs(has_overflow).filter(fits).unwrap_or(progress);
         let key = Arc::clone(self.assignment.key(partition)?);
+        self.assignment.set_snapshot_offset(claim, progress.next);
         Some(Snapshot { claim, key, progress, is_current })
     }
 

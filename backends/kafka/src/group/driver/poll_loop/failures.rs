@@ -224,6 +224,9 @@ impl PollLoop {
                 return self.inlet.event(Event::Failed(error));
             }
         };
+        let Some(needed) = self.inlet.needs_from(claim) else {
+            return self.stalled.push((now + LOOKUP_BACKOFF, partition));
+        };
         let to = match self.out_of_range {
             _ if (low..=high).contains(&from) => position,
             _ if from > high => {
@@ -240,6 +243,7 @@ impl PollLoop {
                 let action = self.assignment.lose(vec![partition]);
                 return self.perform([action]);
             }
+            _ if needed >= low => position.max(low),
             OutOfRange::Earliest => low,
             OutOfRange::Latest => high,
             _ => {
@@ -253,10 +257,11 @@ impl PollLoop {
         if let Some(epochs) = self.buffers.epochs(partition) {
             epochs.restart(to > position);
         }
-        if to > position {
-            self.inlet.event(Event::Skipped { claim, from: position, to });
-            self.buffers.advance(partition, to);
+        let from = position.max(needed);
+        if to > from {
+            self.inlet.event(Event::Skipped { claim, from, to });
         }
+        self.buffers.advance(partition, to);
         let result = self.restart_fetcher(partition, to);
         self.check("restart fetching", result);
     }

@@ -83,6 +83,19 @@ fn stale_watermarks_do_not_fail_a_position_that_has_advanced() {
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(150))));
 }
 
+#[test]
+fn deleted_records_end_the_run_only_if_the_consumer_needs_them() {
+    let cluster = MockCluster::new(1).unwrap();
+    let (mut driver, recorder, claim) = driver(&cluster);
+    *recorder.needs_from.lock().unwrap() = 130;
+    let watermarks = |low| Ok((Offset::new(low), Offset::new(200)));
+    driver.out_of_range((claim, Offset::new(100)), watermarks(130));
+    assert_eq!(driver.buffers.position(P), Some((claim, Offset::new(130))));
+    driver.out_of_range((claim, Offset::new(130)), watermarks(131));
+    let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
+    assert_eq!((error.kind(), error.offset()), (ErrorKind::Trimmed, Some(Offset::new(130))));
+}
+
 /// The only broker does not know the topic until the member has noticed that.
 #[test]
 fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
