@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use fastrand::Rng;
 use futures::executor::block_on;
-use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry};
+use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry, Warning};
 use procession_kafka::{KafkaLog, KafkaOptions};
-use procession_ordercheck::Recorder;
+use procession_ordercheck::{Event, Recorder};
 
 use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of, overflow_of};
 use crate::clock;
@@ -124,6 +124,9 @@ fn consume(
         let overflow = connect(life, &overflow_of(&life.run), |options| options);
         builder = builder.progress_bytes_max(256).progress_overflow(overflow);
     }
+    if role.topic == Topic::Trimmed {
+        builder = builder.on_warning(record_discards(recorder.clone(), role.group(&life.run)));
+    }
     let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
     if !matches!(plant, Some(Plant::Unfenced)) {
         builder = builder.fence(sink);
@@ -148,6 +151,19 @@ fn consume(
         // not commit runs again.
         Err(error) if error.is_retryable() && ending.is_asked() => Ok(()),
         Err(error) => fail(format_args!("a run of \"{}\": {error:?}", role.name)),
+    }
+}
+
+/// A claim discards the cursors of tenants if retention has deleted some of the records that prove them. That moves
+/// the progress back on purpose. A discard for any other reason stays an anomaly.
+fn record_discards(recorder: Recorder, sub: String) -> impl Fn(&Warning) {
+    move |warning| {
+        if let Warning::IsolationDiscarded { partition, next, why, .. } = warning
+            && why.starts_with("retention has removed records")
+        {
+            let (partition, offset) = (partition.partition.get().into(), next.get().cast_signed());
+            recorder.write(&Event::Reset { sub: sub.clone(), partition, offset });
+        }
     }
 }
 
