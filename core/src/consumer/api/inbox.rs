@@ -57,6 +57,13 @@ impl Handle {
         }
     }
 
+    /// Counts a transaction that several turns shared. Call it before they end.
+    pub fn count_group_commit(&self, is_committed: bool) {
+        if let Some(engine) = self.engine() {
+            engine.locked(|state| state.count_group_commit(is_committed));
+        }
+    }
+
     /// Reports [`Warning::ReplaySkipped`].
     pub fn warn_replay_skipped(&self, partition: PartitionId, offset: Offset) {
         if let Some(engine) = self.engine() {

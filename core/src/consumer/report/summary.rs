@@ -41,6 +41,10 @@ pub struct Summary {
     pub records_redriven: u64,
     /// [Outputs](crate::Turn::emit) that were stored.
     pub outputs_sent: u64,
+    /// Transactions that several turns shared under `Inbox::group_commit`, and that were committed.
+    pub group_commits: u64,
+    /// Shared transactions that failed. Their turns were repeated with one transaction each.
+    pub group_commits_failed: u64,
     /// Groups that a failed record has [blocked](crate::Policy::Block). It includes those that
     /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier, once for each partition in which
     /// they wait.

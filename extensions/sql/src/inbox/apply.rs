@@ -114,7 +114,7 @@ impl<DB: Database> Applier<DB> {
         let share = Arc::new(Share::new(&self.shared.pool, handle.clone(), group_commit.is_some()));
         self.committer = group_commit.map(|limit| {
             let (shared, notices) = (Arc::clone(&self.shared), Arc::clone(&self.notices));
-            Arc::new(Committer::new(Arc::clone(&share), shared, notices, limit))
+            Arc::new(Committer::new(Arc::clone(&share), shared, handle.clone(), notices, limit))
         });
         self.share = Some(share);
         self.handle = Some(handle);

@@ -244,6 +244,11 @@ impl State {
         Summary { turns_open: self.open_turns(), ..self.summary.clone() }
     }
 
+    pub(crate) fn count_group_commit(&mut self, is_committed: bool) {
+        self.summary.group_commits += u64::from(is_committed);
+        self.summary.group_commits_failed += u64::from(!is_committed);
+    }
+
     /// Open turns, including redrives and excluding kept turns.
     pub(crate) fn open_turns(&self) -> usize {
         // A faulty custom executor can report fewer open turns than are kept.

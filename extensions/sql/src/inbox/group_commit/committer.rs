@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::channel::oneshot::Receiver;
 use futures::future::{Either, select};
-use procession_core::{BoxError, Epoch, Key, Offset, Timestamp, Turn};
+use procession_core::{BoxError, Epoch, Handle, Key, Offset, Timestamp, Turn};
 
 use super::queue::Queue;
 use super::ticket::{self, Participant, Returned, Ticket};
@@ -38,6 +38,7 @@ pub(in crate::inbox) struct Committer<DB: Database> {
     /// Before `shared`, which holds the pool.
     share: Arc<Share>,
     shared: Arc<Shared<DB>>,
+    handle: Handle,
     notices: Arc<Notices>,
     limit: Duration,
     queue: Mutex<Queue<(Key, Epoch), Waiting<DB>>>,
@@ -52,10 +53,11 @@ impl<DB: Database> Committer<DB> {
     pub(in crate::inbox) fn new(
         share: Arc<Share>,
         shared: Arc<Shared<DB>>,
+        handle: Handle,
         notices: Arc<Notices>,
         limit: Duration,
     ) -> Self {
-        Self { share, shared, notices, limit, queue: Mutex::new(Queue::new()) }
+        Self { share, shared, handle, notices, limit, queue: Mutex::new(Queue::new()) }
     }
 
     /// Adds a turn to the next transaction of its claim. Only its first record may be a timer.
@@ -90,9 +92,19 @@ impl<DB: Database> Committer<DB> {
         let backend = Backend { pool: self.shared.pool.clone(), tag: open.parts().1.tag };
         let (limit, begun) = (self.limit, Instant::now());
         let mut tx = SharedTransaction { turns, open: Some(open), lent: None, backend, limit };
-        if let Err(cause) = tx.apply(&first, &key, &self.notices).await {
-            self.note_rollback(&key, &cause, begun.elapsed());
-            tx.roll_back().await;
+        let result = tx.apply(&first, &key, &self.notices).await;
+        self.handle.count_group_commit(result.is_ok());
+        match result {
+            Ok(handled) => {
+                for (turn, (duplicates, timer)) in tx.turns.into_iter().zip(handled) {
+                    timer.report(&key.subscription);
+                    turn.participant.confirm(duplicates);
+                }
+            }
+            Err(cause) => {
+                self.note_rollback(&key, &cause, begun.elapsed());
+                tx.roll_back().await;
+            }
         }
     }
 
@@ -128,7 +140,13 @@ struct SharedTransaction<DB: Database> {
 }
 
 impl<DB: Database> SharedTransaction<DB> {
-    async fn apply(&mut self, first: &Turn, key: &Key, notices: &Notices) -> Result<(), BoxError> {
+    /// Runs the handlers and commits. Returns the number of duplicates and the timer of each turn that remains.
+    async fn apply(
+        &mut self,
+        first: &Turn,
+        key: &Key,
+        notices: &Notices,
+    ) -> Result<Vec<(u64, Checked)>, BoxError> {
         let (begun, subscription) = (Instant::now(), &key.subscription);
         // A statement can wait for a row of one key, which must not hold the others either.
         let limit = self.limit.min(STATEMENT_TIMEOUT);
@@ -161,11 +179,7 @@ impl<DB: Database> SharedTransaction<DB> {
             step(limit, tables::delete_marks::<DB>(tx, subscription, &ids, any_time)).await?;
         }
         self.commit().await?;
-        for (turn, (duplicates, timer)) in self.turns.drain(..).zip(handled) {
-            timer.report(subscription);
-            turn.participant.confirm(duplicates);
-        }
-        Ok(())
+        Ok(handled)
     }
 
     async fn lend(&mut self, index: usize, new: Vec<Offset>) -> Result<(), BoxError> {

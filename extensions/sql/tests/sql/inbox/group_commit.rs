@@ -44,6 +44,7 @@ on_one_thread! {
     a_zombie_is_refused,
     a_cancelled_timer_is_skipped,
     a_worker_refuses_it,
+    the_status_counts_shared_transactions,
 }
 
 async fn a_failure_is_blamed_only_on_its_record<DB: App>(db: TestDb<DB>) {
@@ -163,6 +164,18 @@ async fn a_cancelled_timer_is_skipped<DB: App>(db: TestDb<DB>) {
         assert_eq!(sorted(&db.pool).await, ["c", "d", "paid", "paid"]);
         assert!(timers.list(&db.pool, "c").await.unwrap().is_empty());
         execute(&db.pool, "DELETE FROM effects WHERE id > 0").await;
+    }
+}
+
+async fn the_status_counts_shared_transactions<DB: App>(db: TestDb<DB>) {
+    let inbox = setup(&db.pool).await.group_commit(HOUR);
+    for (second, expected) in [("b", (1, 0)), ("bad", (0, 1))] {
+        let log = keys(&["a", second]).await;
+        let consumer = inbox.build(once(&log).on_exhausted(Policy::Skip)).await.unwrap();
+        let (handle, mut deliveries) = (consumer.handle(), consumer.stream());
+        together(&mut deliveries, 2, insert).await;
+        let counts = handle.counts();
+        assert_eq!((counts.group_commits, counts.group_commits_failed), expected, "{second}");
     }
 }
 
