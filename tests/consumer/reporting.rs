@@ -156,6 +156,33 @@ fn a_backlog_is_parked_only_while_its_group_still_fails() {
     }
 }
 
+/// The backlog arrives while the second attempt runs.
+#[test]
+fn a_group_that_is_chosen_during_a_retry_is_parked_only_if_that_fails() {
+    for (recovers, parked) in [(true, 0), (false, 201)] {
+        let (world, log) = (Virtual::new(), MemoryLog::new(1));
+        world.block_on(fill(log.clone(), round_robin(1, 1)));
+        capture();
+        let builder = builder(&world, &log, &MemoryStore::new()).budget(Budget::new(100, 1 << 20));
+        let handler = async |turn: Turn| match (turn.offset().get(), turn.attempt()) {
+            (0, 1) => Err(Failure::transient("busy")),
+            (0, _) => {
+                world.sleep(ms(2_000)).await;
+                recovers.then_some(()).ok_or_else(long_back_off)
+            }
+            _ => Ok(()),
+        };
+        let summary =
+            run_during(&world, builder.park_when_full(MemoryLog::new(1)), handler, async |_| {
+                world.sleep(ms(1_000)).await;
+                fill(log.clone(), round_robin(1, 200)).await;
+                world.sleep(ms(3_000)).await;
+            });
+        assert_logged(1, &["WARN", "g0", "is parked"]);
+        assert_eq!((summary.records_done, summary.records_parked), (201 - parked, parked));
+    }
+}
+
 #[test]
 fn a_partition_with_too_many_holes_is_reported() {
     let world = Virtual::new();

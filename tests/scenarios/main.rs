@@ -82,6 +82,8 @@ fn seeds_that_found_rare_faults_pass() {
     // Retention follows a commit that is ahead of the reader.
     check(1445..1446, |seed| Scenario::draw(seed, false).with_options().with_outputs());
     check(1693..1694, |seed| Scenario::draw(seed, false).with_options().with_live_commands());
+    // A retry succeeds after `park_when_full` has chosen its key.
+    check(2383..2384, |seed| Scenario::draw(seed, false).with_options().with_outputs());
     // An outage of a tenant that has only a redrive.
     check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
     // A seek abandons a replay of parked records, whose keys a resize has moved.

@@ -233,7 +233,8 @@ pub enum Warning {
         error: String,
     },
     /// A waiting group is being parked to free its partition; see
-    /// [`park_when_full`](crate::ConsumerBuilder::park_when_full).
+    /// [`park_when_full`](crate::ConsumerBuilder::park_when_full). If a retry is running and succeeds, the group
+    /// continues instead.
     GroupParked {
         /// The partition.
         partition: PartitionId,

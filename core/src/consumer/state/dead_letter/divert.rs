@@ -92,8 +92,33 @@ impl DeadLetterState {
     }
 
     /// Parks a group to make room, starting with its next record.
-    pub(crate) fn park(&mut self, scope: Scope, log: usize) {
+    pub(crate) fn park(&mut self, scope: Scope, log: usize, executor: &dyn GroupExecutor) {
+        let running = executor.explain(&scope).filter(|it| it.state == GroupState::Running);
+        self.parking_after_turn.extend(running.map(|it| (scope.clone(), it.head)));
         self.parking.insert(scope, log);
+    }
+
+    #[inline]
+    pub(crate) const fn parks_after_turns(&self) -> bool {
+        !self.parking_after_turn.is_empty()
+    }
+
+    /// Stops parking the groups whose turn has finished the record that they waited for, and returns them.
+    pub(crate) fn take_recovered(&mut self, executor: &dyn GroupExecutor) -> Vec<Scope> {
+        let mut recovered = Vec::new();
+        self.parking_after_turn.retain(|(scope, head)| {
+            let explain = executor.explain(scope);
+            // That includes a write of its records, which must keep its hold.
+            let is_running = explain.as_ref().is_some_and(|it| it.state == GroupState::Running);
+            if !is_running
+                && explain.is_none_or(|it| it.head != *head)
+                && self.parking.remove(scope).is_some()
+            {
+                recovered.push(scope.clone());
+            }
+            is_running
+        });
+        recovered
     }
 
     /// Whether a group that is being parked to make room still has a record below `head`.

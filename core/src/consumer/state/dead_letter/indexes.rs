@@ -63,6 +63,7 @@ impl DeadLetterState {
 
     /// Forgets a partition, and returns the groups whose holds must be cleared.
     pub(crate) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
+        self.parking_after_turn.retain(|(scope, _)| scope.partition != partition);
         let parking = self.parking.extract_if(|scope, _| scope.partition == partition);
         let mut groups: Vec<_> = parking.map(|(scope, _)| scope.key).collect();
         let failed = self.failed.extract_if(|(of, _), _| *of == partition);

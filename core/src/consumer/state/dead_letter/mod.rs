@@ -63,6 +63,8 @@ pub(crate) struct DeadLetterState {
     failed: HashMap<(PartitionId, Offset), FailedRecord>,
     /// Groups that `park_when_full` chose, and their log, until their first record is stored.
     parking: HashMap<Scope, usize>,
+    /// Those of them that were chosen during a turn, and the offset of that turn.
+    parking_after_turn: Vec<(Scope, Offset)>,
     /// Writes that the driver has not taken yet.
     queued: Vec<DivertWrite>,
     /// Turns that are queued or being written.
@@ -197,6 +199,7 @@ impl DeadLetterState {
             read_to: HashMap::new(),
             failed: HashMap::new(),
             parking: HashMap::new(),
+            parking_after_turn: Vec::new(),
             queued: Vec::new(),
             writing: HashMap::new(),
             in_doubt: HashMap::new(),

@@ -58,13 +58,21 @@ impl State {
         for (scope, offset) in groups {
             self.holds.parked(&scope);
             self.waits.remove(&scope, Wait::Failed);
-            self.dead_letters.park(scope.clone(), log);
+            self.dead_letters.park(scope.clone(), log, &*self.executor);
             self.update_holds(std::slice::from_ref(&scope));
             self.executor.cancel_back_off(&scope);
             self.count_blocked();
             effects.warnings.push(Warning::GroupParked { partition, offset, group: scope.key });
             effects.wake_workers = true;
         }
+    }
+
+    /// Lets the groups continue whose turn succeeded after they were chosen.
+    #[cold]
+    pub(super) fn resume_recovered(&mut self, effects: &mut Effects) {
+        let recovered = self.dead_letters.take_recovered(&*self.executor);
+        self.update_holds(&recovered);
+        effects.wake_workers |= !recovered.is_empty();
     }
 
     /// How many records of their present average size fit the claim's share of the budget.

@@ -231,6 +231,9 @@ impl State {
             ended.verdict = self.apply_policy(*exhausted, ended.verdict, now, effects);
         }
         self.complete(ended.id, ended.verdict, now, effects);
+        if self.dead_letters.parks_after_turns() {
+            self.resume_recovered(effects);
+        }
     }
 
     #[inline]
