@@ -41,7 +41,7 @@ struct Record {
     detached: bool,
     /// It was only waiting during a release, so it may have become no letter at all.
     may_be_in_source: bool,
-    /// A live skip has drained its partition since it failed, perhaps before its letter was written.
+    /// A crash or a live skip may have ended the claim between its failure and the write of its letter.
     may_lack_letter: bool,
     /// `park_when_full` has reported it. A turn that was taken before can still begin.
     is_being_parked: bool,
@@ -54,6 +54,9 @@ struct Record {
     raced: bool,
     /// A letter from before a seek. Commands on it do not affect the replay.
     stale_letter: Option<Listed>,
+    /// A seek asks for its source, but its letter stays in front of one whose source is gone. If that is dropped
+    /// before the next claim, the replay runs.
+    awaits_claim: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -191,6 +194,7 @@ impl<'a> Model<'a> {
                 self.members.remove(member);
                 self.running.retain(|_, owner| owner != member);
                 self.change_all(Need::Done, Need::May);
+                self.records.values_mut().for_each(|it| it.may_lack_letter |= it.failed);
             }
             Event::Reclaimed | Event::Aborted => self.change_all(Need::Done, Need::May),
             Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
@@ -206,6 +210,10 @@ impl<'a> Model<'a> {
     fn turn_began(&mut self, member: Member, first: Id) -> Result<(), Fault> {
         let key = self.record(first).key;
         self.discarded.remove(&key);
+        let partition = |id| self.places.get(&id).map(|(partition, _)| *partition);
+        for (id, record) in self.records.iter_mut().filter(|(_, it)| it.awaits_claim) {
+            record.awaits_claim = partition(*id) != partition(first);
+        }
         if self.running.insert(key, member).is_some() {
             return Err(Fault::new("overlap", format!("record {first} of key {key}")));
         }
@@ -457,7 +465,8 @@ impl<'a> Model<'a> {
                 _ if is_passed && record.need == SKIPPED => {}
                 (Some(letter), _) if is_passed || is_only_copy => {
                     let need = if letter.skipped { LETTER_SKIPPED } else { Need::Must };
-                    *record = Record { need, version: letter.version, ..parked };
+                    let awaits_claim = !is_passed && !is_gone(id);
+                    *record = Record { need, version: letter.version, awaits_claim, ..parked };
                 }
                 // The replay that retired its letter is abandoned, so the letter may come back.
                 (None, Some(stale)) if is_passed => {
@@ -490,8 +499,10 @@ impl<'a> Model<'a> {
                 let (version, was_owed) = (it.version, matches!(it.need, Need::Must | Need::May));
                 it.raced |= raced;
                 change(it);
-                if is_on_its_way && was_owed {
-                    it.other_version = Some(version);
+                if was_owed
+                    && (is_on_its_way || it.awaits_claim && matches!(it.need, Need::Never(_)))
+                {
+                    it.other_version = Some(if is_on_its_way { version } else { 0 });
                     if matches!(it.need, Need::Never(_)) {
                         (it.need, it.succeeded) = (Need::May, false);
                     }
