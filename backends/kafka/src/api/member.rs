@@ -115,8 +115,8 @@ impl KafkaLog {
     ///   `isolated_groups_max(0)` until all members are upgraded.
     ///
     /// # Added partitions
-    /// Members and producers notice added partitions within `topic.metadata.refresh.interval.ms`
-    /// (five minutes). The first member that claims one reports `Warning::PartitionsChanged`, with
+    /// Members notice added partitions within 10 s and producers within five minutes, unless you set
+    /// `topic.metadata.refresh.interval.ms`. The first member that claims one reports `Warning::PartitionsChanged`, with
     /// any `store`, even if the topic grew while the subscription was stopped. The warning names
     /// both counts, and says whether the barrier covers the change. It is not repeated after a
     /// restart, and a new subscription gets none.

@@ -266,7 +266,7 @@ fn handled(site: &Site) -> Vec<(u32, u64)> {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_partition_that_is_added_while_a_member_runs_is_read_from_its_first_record() {
     let brokers = crate::support::broker();
-    let site = Site::new(&brokers, "added", 1).set("topic.metadata.refresh.interval.ms", 2_000);
+    let site = Site::new(&brokers, "added", 1);
     site.append(0, records(5));
     let member = site.run(site.builder("m1").start(Start::Latest), async |_| {});
     member.wait_for_partitions(1);

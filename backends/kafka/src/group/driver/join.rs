@@ -135,6 +135,12 @@ impl JoinConfig {
         if limits.into_iter().chain(["fetch.max.bytes"]).all(|name| chosen(name).is_none()) {
             defaults.extend([("fetch.max.bytes", &*fetch_bytes), (limits[0], &*partition_bytes)]);
         }
+        // A member finds added partitions only by a refresh, which librdkafka does every five minutes. The age
+        // would otherwise follow the interval, and the metadata would expire in a short outage.
+        let refresh = "topic.metadata.refresh.interval.ms";
+        if chosen(refresh).is_none() {
+            defaults.extend([(refresh, "10000"), ("metadata.max.age.ms", "900000")]);
+        }
         let config = options.settings.client(&defaults, &fixed);
         GroupClient::join(&config, topics)
             .map_err(|cause| error(format!("join subscription \"{group}\""), cause))
