@@ -1,6 +1,7 @@
 //! The CLI's `status`, `explain`, `seek`, `skip` and `verify`, through the real binary.
 
 mod combined;
+mod deleted;
 mod opaque;
 
 use std::fs;

@@ -132,8 +132,8 @@ async fn skip_trimmed(
     let to = match out_of_range {
         OutOfRange::Fail => {
             return Err(error.with_hint(
-                "records were removed by retention before this subscription processed them; set \
-                 `out_of_range` to skip them",
+                "records were removed by retention before this subscription processed them; to skip them, \
+                 seek the partition to `earliest`, or set `out_of_range`",
             ));
         }
         OutOfRange::Earliest => Position::Earliest,

@@ -7,10 +7,11 @@ use std::time::SystemTime;
 use procession::backend::RoutingEpoch;
 use procession::{
     ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition,
-    Progress, SubscriptionOffsets, Timestamp, Unfinished,
+    Position, Progress, SubscriptionOffsets, Timestamp, Unfinished,
 };
 use serde::Serialize;
 
+use super::deleted::Deleted;
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
@@ -77,6 +78,8 @@ struct Explanation<'a> {
     /// Where the open Kafka transaction starts that some of them wait for.
     #[serde(skip_serializing_if = "Option::is_none")]
     open_transaction: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<Deleted>,
     crashes: u32,
     /// The group's records in the park and dead-letter logs, and the last failure of the first.
     letters: u64,
@@ -135,6 +138,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             routes.push(route(resize.from));
         }
     }
+    let earliest = log.ends(Position::Earliest).await?;
     for name in &names {
         let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name);
         // A dead letter knows the partition better than the router.
@@ -146,10 +150,14 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         for partition in known.map_or_else(|| routes.clone(), |known| vec![known]) {
             let entries: Vec<_> =
                 entries.clone().filter(|(_, it)| it.origin.partition == partition).collect();
-            let progress = offsets.progress(partition).await?.unwrap_or_default();
+            let progress = offsets.progress(partition).await?;
+            let of = (&args.log.location, &**name, partition);
+            let deleted = progress.as_ref().and_then(|it| Deleted::find(of, &earliest, it));
+            let progress = progress.unwrap_or_default();
             unchecked.extend(lacks_park_log(&progress, &entries).then_some(partition));
             parts.push(
-                explain(&args, (&log, &offsets), (name, partition), &progress, &entries).await?,
+                explain(&args, (&log, &offsets), (name, partition), (&progress, deleted), &entries)
+                    .await?,
             );
         }
         if let Some(mut explanation) = merge(parts) {
@@ -190,7 +198,7 @@ async fn explain<'a>(
     args: &Args,
     (log, offsets): (&Arc<dyn Log>, &SubscriptionOffsets),
     (subscription, partition): (&'a str, Partition),
-    progress: &Progress,
+    (progress, deleted): (&Progress, Option<Deleted>),
     entries: &[&'a Entry<'a>],
 ) -> Result<Explanation<'a>, CliError> {
     let (info, isolated) = (log.info(), progress.isolated());
@@ -213,12 +221,12 @@ async fn explain<'a>(
         _ if crashes > 0 => State::CrashSuspect,
         _ if is_isolated => State::Isolated,
         (_, Some(_)) => State::Unfinished,
-        _ if lacks_park_log || !found.is_complete => State::Unknown,
+        _ if lacks_park_log || !found.is_complete || deleted.is_some() => State::Unknown,
         _ => State::Idle,
     };
     let head = held.map(|(_, group)| &group.head.stored).or(found.head.as_ref());
 
-    let mut advice = Vec::new();
+    let mut advice = Vec::from_iter(deleted.as_ref().map(|it| it.advice.clone()));
     advice.extend(found.open_transaction.map(|start| format!(
         "The partition has an open transaction at offset {start}. No record from there on is read until its producer commits or aborts it; `kafka-transactions.sh` finds the producer."
     )));
@@ -276,6 +284,7 @@ async fn explain<'a>(
         unfinished: found.records,
         is_complete: found.is_complete,
         open_transaction: found.open_transaction.map(Offset::get),
+        deleted,
         crashes,
         letters: own.iter().map(|(_, group)| group.letters).sum(),
         attempts: first.map(|group| group.head.attempts),

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod cat;
 pub(crate) mod completions;
 pub(crate) mod consume;
+mod deleted;
 pub(crate) mod explain;
 pub(crate) mod letters;
 mod opaque;

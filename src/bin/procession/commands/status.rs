@@ -3,6 +3,7 @@
 use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, Progress, Want};
 use serde::Serialize;
 
+use super::deleted::Deleted;
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
@@ -40,6 +41,8 @@ struct Row<'a> {
     /// Where the oldest open Kafka transaction starts. No record from there on can be read yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     open_transaction: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<Deleted>,
     isolated: Vec<Isolated>,
     /// How many tenants are isolated. Only the application knows their names.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,7 +68,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let subscriptions = Subscriptions::open(&args.log).await?;
     let (log, names) =
         (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
-    // Progress first: concurrent commits then overstate the lag, and never understate it.
+    let first_starts = log.ends(Position::Earliest).await?;
+    // Progress before the ends: concurrent commits then overstate the lag, and never understate it.
     let mut all = Vec::new();
     for name in &names {
         let (offsets, mut progress) = (subscriptions.offsets(name), Vec::new());
@@ -99,6 +103,10 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             let withheld = appended.get(partition as usize).filter(|appended| *appended > end);
             let (open_transaction, end) = (withheld.map(|_| end.get()), withheld.unwrap_or(end));
             let opaque = progress.and_then(Opaque::of);
+            let deleted = subscription.zip(progress).and_then(|(name, progress)| {
+                let of = (&args.log.location, name, Partition::new(partition));
+                Deleted::find(of, &first_starts, progress)
+            });
             rows.push(Row {
                 subscription,
                 partition,
@@ -109,6 +117,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 is_retired: partition >= log.info().partitions.get(),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 open_transaction,
+                deleted,
                 isolated,
                 isolated_tenants: match opaque {
                     Some(Opaque::Tenants(count)) => Some(count),
@@ -172,15 +181,20 @@ fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> Str
         });
         let details = open
             .into_iter()
+            .chain(row.deleted.as_ref().map(|it| it.advice.clone()))
             .chain(tenants)
             .chain(overflow)
             .chain(row.isolated.iter().map(isolated));
         table.row([a, b, c, d, e, notes.join(", ")], details.collect());
     }
     let lag: u64 = rows.iter().filter_map(|row| row.lag).sum();
+    let deleted = match rows.iter().any(|row| row.deleted.is_some()) {
+        true => "; uncommitted records were deleted",
+        false => "",
+    };
     let title = match subscription {
         Some(name) => format!(
-            "subscription {name:?}: lag {lag} in {}",
+            "subscription {name:?}: lag {lag} in {}{deleted}",
             phrases::count(rows.len() as u64, "partition")
         ),
         None => "no subscription has committed progress".to_owned(),

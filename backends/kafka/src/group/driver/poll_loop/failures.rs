@@ -248,8 +248,8 @@ impl PollLoop {
             OutOfRange::Latest => high,
             _ => {
                 let error = self.error(ErrorKind::Trimmed, partition).at_offset(from).with_hint(
-                    "records were deleted before this subscription processed them; set \
-                     `ConsumerBuilder::out_of_range` to continue without them",
+                    "records were deleted before this subscription processed them; to continue without \
+                     them, seek the partition to `earliest`, or set `ConsumerBuilder::out_of_range`",
                 );
                 return self.inlet.event(Event::Failed(error));
             }
