@@ -10,6 +10,18 @@ use tokio::runtime::{Builder, Handle};
 use crate::db::{failed, runtime_gone};
 
 const OPERATION: &str = "connect to PostgreSQL";
+/// sqlx would ignore any other, so a misspelt `sslmode` would allow an unencrypted connection.
+const TLS_PARAMETERS: [&str; 9] = [
+    "sslmode",
+    "ssl-mode",
+    "sslrootcert",
+    "ssl-root-cert",
+    "ssl-ca",
+    "sslcert",
+    "ssl-cert",
+    "sslkey",
+    "ssl-key",
+];
 
 /// Splits a URL into the connection and the log's name. No error repeats any of it, because it may have a password.
 pub(crate) fn parse(text: &str) -> Result<(PgConnectOptions, String), Error> {
@@ -26,6 +38,12 @@ pub(crate) fn parse(text: &str) -> Result<(PgConnectOptions, String), Error> {
     let is_valid =
         is_plain && matches!(url.scheme(), "postgres" | "postgresql") && names.len() == 1;
     let (_, name) = names.pop().filter(|_| is_valid).ok_or_else(malformed)?;
+    let is_unknown = |name: &str| name.starts_with("ssl") && !TLS_PARAMETERS.contains(&name);
+    if others.iter().any(|(name, _)| is_unknown(name)) {
+        return Err(Error::new(ErrorKind::Config, OPERATION).with_hint(
+            "the URL has an unknown TLS parameter; use sslmode, sslrootcert, sslcert or sslkey",
+        ));
+    }
     // sqlx logs the parameters that it does not know.
     url.query_pairs_mut().clear().extend_pairs(others);
     Ok((url.as_str().parse().map_err(|_| malformed())?, name))

@@ -66,6 +66,7 @@ async fn a_malformed_url_is_refused_and_not_repeated() {
         "1/secret@127.0.0.1/b?log=a",
         "secret@127.0.0.1/b?log=a&log=b",
         "secret@127.0.0.1/b?log=",
+        "secret@127.0.0.1/b?log=a&sslmod=require",
     ];
     for rest in rests {
         let options = PostgresLog::connect(&format!("postgres://me:{rest}"));
