@@ -19,8 +19,8 @@ use crate::refusal::Refusal;
 const DRAIN_WITHIN: Duration = Duration::from_secs(20);
 const INBOX_DROPS: &str = "the inbox will drop the replayed records that it has applied; to apply them again, seek \
                            with `forget`";
-const TURN_RUNS: &str = "the record's handler is still running; its key continues when the handler has ended, or \
-                         after a restart";
+const TURN_RUNS: &str = "the record's handler is still running; its key continues when the handler has ended; \
+                         restart the member only if it never does";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
