@@ -43,6 +43,8 @@ struct Record {
     may_be_in_source: bool,
     /// A crash or a live skip may have ended the claim between its failure and the write of its letter.
     may_lack_letter: bool,
+    /// Its key has continued in the claim in which it failed, which proves that its letter was written.
+    has_letter: bool,
     /// `park_when_full` has reported it. A turn that was taken before can still begin.
     is_being_parked: bool,
     /// A skip reported it as finished, so only a redrive may run it.
@@ -194,7 +196,7 @@ impl<'a> Model<'a> {
                 self.members.remove(member);
                 self.running.retain(|_, owner| owner != member);
                 self.change_all(Need::Done, Need::May);
-                self.records.values_mut().for_each(|it| it.may_lack_letter |= it.failed);
+                self.records.values_mut().for_each(Record::end_claim);
             }
             Event::Reclaimed | Event::Aborted => self.change_all(Need::Done, Need::May),
             Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
@@ -235,6 +237,7 @@ impl<'a> Model<'a> {
         record.failed &= std::mem::take(&mut record.is_being_parked) && !redriven;
         record.detached &= redriven;
         (record.may_be_in_source, record.may_lack_letter) = (false, false);
+        record.has_letter &= redriven;
         let rule = match record.need {
             Need::Never(rule) => rule,
             Need::Done => "ran again or late without a crash",
@@ -262,8 +265,11 @@ impl<'a> Model<'a> {
                 (true, _) => in_letter_order && other < id && partition(other) == partition(id),
                 (false, true) => false,
             };
+            let is_passed = other < id && record.detached && record.failed;
+            record.has_letter |= is_passed && !record.may_lack_letter;
+            let may_be_in_source = record.may_be_in_source || is_passed && record.may_lack_letter;
             match record.need {
-                Need::Must if other < id && replaces && record.may_be_in_source => {
+                Need::Must if other < id && replaces && may_be_in_source => {
                     record.make_optional();
                 }
                 _ if is_before || !is_ordered || self.scenario.filters(other) => {}
@@ -424,13 +430,17 @@ impl<'a> Model<'a> {
             Reply::Superseded(letter, version) => {
                 self.change(&[*letter], |it| it.version = *version);
             }
-            Reply::Skipped { id, was_finished: true } => self.record(*id).finished = true,
-            Reply::Skipped { id, .. } => {
-                self.record(*id).need = SKIPPED;
+            Reply::Skipped { id, was_finished } => {
+                match was_finished {
+                    true => self.record(*id).finished = true,
+                    false => self.record(*id).need = SKIPPED,
+                }
                 let partition = |id| self.places.get(id).map(|(partition, _)| *partition);
                 for (other, record) in self.records.iter_mut().filter(|_| !self.members.is_empty())
                 {
-                    record.may_lack_letter |= record.failed && partition(other) == partition(id);
+                    if partition(other) == partition(id) {
+                        record.end_claim();
+                    }
                 }
             }
             Reply::Moved { to, letters, kept } => self.moved(to, letters, kept.as_ref()),
@@ -532,6 +542,10 @@ impl<'a> Model<'a> {
 impl Record {
     fn has(&self, letter: &Listed) -> bool {
         self.stale_letter.is_none_or(|stale| stale.place != letter.place)
+    }
+
+    fn end_claim(&mut self) {
+        self.may_lack_letter |= self.failed && !self.has_letter;
     }
 
     fn make_optional(&mut self) {
