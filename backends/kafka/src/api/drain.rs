@@ -57,7 +57,10 @@ impl KafkaLog {
     /// [`Denied`](ErrorKind::Denied) without the Alter permission, and a retryable error if the brokers do not respond.
     pub async fn add_partitions(&self, partitions: u32) -> Result<(), Error> {
         let state = Arc::clone(&self.0.state);
-        spawn_blocking("resize the topic", move || growth::resize(&state, partitions)).await
+        spawn_blocking("resize the topic", move || growth::resize(&state, partitions)).await?;
+        // A leader lists a partition before it serves it. It could refuse the first batch, and then store the second.
+        drop(self.high_watermarks().await);
+        Ok(())
     }
 
     pub(super) async fn resize_in_order(&self, partitions: u32) -> Result<(), Error> {

@@ -330,7 +330,7 @@ impl SharedProducer {
                     refusal = Some(code);
                     return refused.push(in_flight);
                 }
-                DeliveryReport::Stored(_) | DeliveryReport::StoredWithoutOffset => None,
+                DeliveryReport::Stored(_) => None,
                 DeliveryReport::Refused(_) | DeliveryReport::Unknown(_) => producer.fatal(),
             };
             if let (DeliveryReport::Refused(Code::PurgeQueue | Code::Fatal), Some((cause, _))) =

@@ -91,7 +91,6 @@ impl InFlightRecord {
             DeliveryReport::Stored(offset) => {
                 Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
             }
-            DeliveryReport::StoredWithoutOffset => Outcome::Unknown(self.error(ErrorKind::Repeated)),
             // Brokers before Kafka 2.4 answer CORRUPT_MESSAGE.
             DeliveryReport::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
                 let hint =

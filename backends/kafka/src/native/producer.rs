@@ -72,8 +72,6 @@ const PURGE_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) enum DeliveryReport {
     /// The in-sync replicas have it, at this offset.
     Stored(Offset),
-    /// It is stored at an unknown offset: a late retry was acknowledged as a duplicate.
-    StoredWithoutOffset,
     /// It was certainly not written.
     Refused(Code),
     /// It may have been written.
@@ -255,7 +253,9 @@ impl<T: Outgoing> Producer<T> {
         match Code::from(code) {
             Code::NoError => match u64::try_from(message.offset) {
                 Ok(offset) if has_offset => DeliveryReport::Stored(Offset::new(offset)),
-                _ => DeliveryReport::StoredWithoutOffset,
+                // librdkafka also reports this for a failed batch once a later one is stored. That proves nothing if
+                // the partition had no record of this producer, because it then accepts any sequence number.
+                _ => DeliveryReport::Unknown(Code::OutOfOrderSequenceNumber),
             },
             code if status == NOT_PERSISTED && !self.may_be_stored(outgoing, code) => {
                 DeliveryReport::Refused(code)

@@ -239,7 +239,11 @@ fn append_under(waves: &[&[Answer]]) -> [usize; 3] {
                 assert_eq!(record, numbered(n), "a refused record comes back as it was");
                 counts[1] += 1;
             }
-            _ => counts[2] += 1,
+            Outcome::Unknown(error) => {
+                assert!(place.is_some() || error.kind() == ErrorKind::Unknown, "{n}: {error:?}");
+                counts[2] += 1;
+            }
+            other => panic!("{other:?}"),
         }
     }
     counts
@@ -308,6 +312,7 @@ fn a_record_that_is_too_large_is_told_its_size_the_limit_and_the_setting() {
     assert!(error.to_string().contains("`offset.metadata.max.bytes`"), "{error}");
 }
 
+/// The mock does not store such a batch.
 #[test]
 fn a_late_repeat_has_no_receipt_rather_than_a_wrong_one() {
     let counts = append_under(&[&[Answer::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER], &[]]);

@@ -655,3 +655,22 @@ fn a_cluster_without_a_transaction_coordinator_is_reported_with_the_settings_to_
     let mut warnings = warnings.inspect(|it| println!("warning: {it}"));
     assert!(warnings.any(|it| it.contains("transaction.state.log.replication.factor")));
 }
+
+/// The mock does not store such a batch, like a broker that refuses a producer's first batch and accepts its second.
+#[test]
+fn an_output_that_is_acknowledged_without_an_offset_is_sent_again() {
+    let cluster = Cluster::new(1);
+    let site = Site::mocked(&cluster, "source", 1);
+    let target = Site::mocked(&cluster, "target", 1).log();
+    block_on(site.log().producer().send(Record::new("a", "1"))).unwrap();
+    let duplicate = [Answer::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER];
+    cluster.faults().request_errors(Api::Produce, &duplicate);
+    let output = Output::new(target.clone());
+    let consumer = site.builder("m1").output(&output).exactly_once().build().unwrap();
+    let handler = move |turn: Turn| std::future::ready(turn.emit(&output, Record::new("a", "2")));
+    let member = Member::start(consumer, |consumer| block_on(consumer.run(handler)));
+    member.wait("commit of the output", |handle| handle.counts().outputs_sent > 0);
+    let want = Want { partition: Partition::new(0), from: Offset::ZERO, max: Budget::MAX };
+    let chunks = block_on(target.read(&[want], Budget::MAX)).unwrap();
+    assert_eq!(Vec::from_iter(chunks.iter().flat_map(|it| &it.records).map(number)), [2]);
+}
