@@ -85,7 +85,7 @@ pub(crate) struct Listed {
     pub(crate) key: Key,
     pub(crate) version: Version,
     pub(crate) skipped: bool,
-    /// A redrive of its key was requested and had not completed.
+    /// A redrive of its key was requested and had not completed, or its key was parked too late to tell.
     pub(crate) redriving: bool,
     /// Its place in the dead-letter log.
     pub(crate) place: Place,

@@ -35,8 +35,10 @@ impl Operator {
         let placed = self.or_report(self.letters().show_all().await);
         let listed = placed.into_iter().map(|(place, letter)| {
             let (id, key, version) = decode(letter.stored.payload());
+            let entries = || groups.iter().filter(|it| it.group.as_ref() == letter.stored.key());
+            // A group that appeared between the two reads may be running the successors of an earlier command.
             let redriving =
-                groups.iter().any(|it| it.ordered && it.group.as_ref() == letter.stored.key());
+                entries().any(|it| it.ordered) || !entries().any(|it| it.origin == letter.origin);
             Listed { id, key, version, skipped: letter.skipped, redriving, place }
         });
         listed.filter(|letter| only.is_none_or(|key| letter.key == key)).collect()
