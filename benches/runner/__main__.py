@@ -1,6 +1,6 @@
 """Builds and runs the benchmarks, and regenerates their tables, CSV file and plot.
 
-Writes benches/results.csv and the tables in benches/README.md.
+Writes benches/results.csv and the tables in benches/README.md, or for the last five cases, those of their own pages.
 Prints each result against its target, and plots that in benches/target/targets.svg.
 Cases that are not selected keep their stored figures.
 """
@@ -13,14 +13,16 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from . import build, plot, results, tables, tenants
+from . import build, plot, reports, results, tables
 from .cases import CASES, Case, KafkaCase
 from .execute import Broker, Settings, measure
 from .paths import BENCHES, ROOT, TARGET
-from .results import BenchmarkError, Sample
+from .reports import REPORTS, Report
+from .results import BenchmarkError, Origin, Sample
 from .targets import TARGETS
 
 RUNS_MIN = 5
+EVERY_CASE: list[Case | Report] = [*CASES, *REPORTS]
 
 
 def main() -> None:
@@ -36,7 +38,7 @@ def main() -> None:
 
 
 def parse_arguments() -> argparse.Namespace:
-    listing = "\n".join(f"  {case.name:20}{case.title}" for case in CASES)
+    listing = "\n".join(f"  {case.name:20}{case.title}" for case in EVERY_CASE)
     parser = argparse.ArgumentParser(
         prog="benches/run",
         description=__doc__,
@@ -46,7 +48,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: those with a target)")
     add("--peers", action="store_true", help="also measure the Kafka peers, which takes much longer")
-    add("--tenants", action="store_true", help="only measure tenants and many lagging keys; see scale/README.md")
+    add("--tenants", action="store_true", help="the same as the pattern 'tenants*'")
     add("--runs", type=int, help=f"runs of each contender (default and minimum: {RUNS_MIN})")
     add("--redraw", action="store_true", help="only regenerate the tables and the plot from the CSV file")
     add("--bin-dir", type=Path, help="use the Rust programs in this folder instead of building them")
@@ -56,36 +58,37 @@ def parse_arguments() -> argparse.Namespace:
         args.runs = 1 if args.smoke else RUNS_MIN
     if args.runs < (1 if args.smoke else RUNS_MIN):
         parser.error(f"--runs must be at least {RUNS_MIN}, or 1 with --smoke")
+    args.cases += ["tenants*"] if args.tenants else []
     if args.redraw and args.cases:
         parser.error("--redraw draws every case; remove the case names")
-    if args.tenants and (args.cases or args.redraw or args.smoke or args.bin_dir):
-        parser.error("--tenants has its own cases and programs; remove the other arguments")
     return args
 
 
 def run(args: argparse.Namespace) -> None:
-    if args.tenants:
-        tenants.regenerate()
-        return
     output = Output(TARGET / "smoke" if args.smoke else ROOT)
     samples = results.read(output.data)
     output.draw(samples)
     if args.redraw:
         return
 
-    cases = select(args.cases)
-    folder = build.prepare(cases, args.peers, args.bin_dir)
-    settings = Settings(folder, args.runs, args.peers, args.smoke)
+    selected = select(args.cases, args.smoke)
+    folder = build.prepare([case for case in selected if isinstance(case, Case)], args.peers, args.bin_dir)
+    reports.prepare([case for case in selected if isinstance(case, Report)])
+    settings, origin = Settings(folder, args.runs, args.peers, args.smoke), Origin.current()
     failed, begun = [], time.monotonic()
     with ExitStack() as stack:
         broker = None
-        for case in cases:
-            # Kafka cases come last, so the broker does not disturb the others.
+        for case in selected:
+            # Kafka cases come after the others, so the broker does not disturb those. A report starts its own.
             if isinstance(case, KafkaCase) and broker is None:
                 broker = stack.enter_context(Broker())
             print(f"[{time.monotonic() - begun:4.0f} s] {case.name}: {case.title}", flush=True)
             try:
-                measured = measure(case, settings, broker)
+                if isinstance(case, Report):
+                    stack.close()
+                    case.regenerate(origin)
+                    continue
+                measured = measure(case, settings, broker, origin)
             except (BenchmarkError, subprocess.CalledProcessError) as error:
                 print(f"{case.name} failed: {error}", file=sys.stderr)
                 failed.append(case.name)
@@ -99,12 +102,14 @@ def run(args: argparse.Namespace) -> None:
         raise BenchmarkError(f"these cases failed and keep their stored figures: {' '.join(failed)}")
 
 
-def select(patterns: list[str]) -> list[Case]:
+def select(patterns: list[str], smoke: bool) -> list[Case | Report]:
+    # Reports have no tiny runs.
+    available = [case for case in EVERY_CASE if not (smoke and isinstance(case, Report))]
     for pattern in patterns:
-        if not any(case.matches(pattern) for case in CASES):
-            raise BenchmarkError(f"no case {pattern}; see --help")
+        if not any(case.matches(pattern) for case in available):
+            raise BenchmarkError(f"no case {pattern}{' with --smoke' if smoke else ''}; see --help")
     patterns = patterns or [target.case for target in TARGETS]
-    return [case for case in CASES if any(map(case.matches, patterns))]
+    return [case for case in available if any(map(case.matches, patterns))]
 
 
 class Output:

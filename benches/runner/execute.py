@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -69,9 +68,7 @@ def free_ports() -> int:
     raise BenchmarkError("cannot find two free ports for the broker")
 
 
-def measure(case: Case, settings: Settings, broker: Broker | None) -> list[Sample]:
-    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
-    origin = Origin(time.strftime("%Y-%m-%d"), commit.strip(), len(os.sched_getaffinity(0)))
+def measure(case: Case, settings: Settings, broker: Broker | None, origin: Origin) -> list[Sample]:
     if isinstance(case, LocalCase):
         return measure_locally(case, settings, origin)
     if isinstance(case, PostgresCase):

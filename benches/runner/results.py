@@ -1,11 +1,15 @@
 """The stored figures: one CSV line per run of a contender."""
 
 import csv
+import os
 import statistics
+import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
 from .cases import CASES, HEADINGS
+from .paths import ROOT
 
 LABELS = ["case", "contender", "run", "date", "commit", "cores", "problem"]
 
@@ -19,6 +23,14 @@ class Origin:
     date: str
     commit: str
     cores: int
+
+    @staticmethod
+    def current() -> "Origin":
+        commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
+        return Origin(time.strftime("%Y-%m-%d"), commit.strip(), len(os.sched_getaffinity(0)))
+
+    def __str__(self) -> str:
+        return f"on {self.date} at commit {self.commit} with {self.cores} cores"
 
 
 @dataclass(frozen=True)

@@ -26,7 +26,7 @@ def origin(samples: list[Sample]) -> str:
     runs = Counter((s.case, s.contender) for s in samples).values()
     if not runs:
         return f"{UNMEASURED}."
-    origins = sorted({f"on {s.origin.date} at commit {s.origin.commit} with {s.origin.cores} cores" for s in samples})
+    origins = sorted({str(s.origin) for s in samples})
     count = str(min(runs)) if min(runs) == max(runs) else f"{min(runs)} to {max(runs)}"
     return f"Measured {'; '.join(origins)}. Runs per figure: {count}."
 
