@@ -34,7 +34,7 @@ use crate::support::{lock, spawn_blocking};
 ///
 /// # Cancel safety
 /// Requests run on a background thread, so a write may still take effect after its future is
-/// dropped.
+/// dropped, but not after a later request of this process.
 #[derive(Clone)]
 pub struct KafkaStore {
     log: KafkaLog,
@@ -89,8 +89,14 @@ impl KafkaStore {
     ) -> Result<T, Error> {
         let (log, group) = (self.log.clone(), subscription.to_owned());
         let kept = self.client.clone().unwrap_or_default();
+        let caller = Arc::new(());
+        let awaited = Arc::downgrade(&caller);
         spawn_blocking(operation, move || {
             let _one = lock(&STORE_LOCK);
+            // A refused seek drops its other claims. Run late, they would fence the next seek in some partitions.
+            if awaited.strong_count() == 0 {
+                return Err(Error::new(ErrorKind::Closed, operation));
+            }
             let mut kept = lock(&kept);
             let client = match kept.take() {
                 Some(client) => client.for_operation(operation),
@@ -241,3 +247,6 @@ impl fmt::Debug for KafkaStore {
         f.debug_tuple("KafkaStore").field(&self.log).finish()
     }
 }
+
+#[cfg(test)]
+mod tests;
