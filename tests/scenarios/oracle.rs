@@ -212,9 +212,8 @@ impl<'a> Model<'a> {
     fn turn_began(&mut self, member: Member, first: Id) -> Result<(), Fault> {
         let key = self.record(first).key;
         self.discarded.remove(&key);
-        let partition = |id| self.places.get(&id).map(|(partition, _)| *partition);
         for (id, record) in self.records.iter_mut().filter(|(_, it)| it.awaits_claim) {
-            record.awaits_claim = partition(*id) != partition(first);
+            record.awaits_claim = !share_partition(&self.places, *id, first);
         }
         if self.running.insert(key, member).is_some() {
             return Err(Fault::new("overlap", format!("record {first} of key {key}")));
@@ -255,14 +254,15 @@ impl<'a> Model<'a> {
         let Record { key, detached, .. } = *self.record(id);
         // After a release, parked successors run as redriven turns while the letters stay.
         let in_letter_order = redriven && self.scenario.policy == OnFailure::DeadLetter;
-        let partition = |id| self.places.get(&id).map(|(partition, _)| *partition);
         let replaces = self.scenario.has(Feature::KeepNewest) && !redriven;
         let parks = matches!(self.scenario.policy, OnFailure::Park | OnFailure::Cascade);
         for (&other, record) in self.records.iter_mut().filter(|(_, it)| it.key == key) {
             let is_before = turn.iter().take_while(|it| it.0 != id).any(|it| it.0 == other);
             let is_ordered = match (record.detached, detached) {
                 (false, false) => true,
-                (true, _) => in_letter_order && other < id && partition(other) == partition(id),
+                (true, _) => {
+                    in_letter_order && other < id && share_partition(&self.places, other, id)
+                }
                 (false, true) => false,
             };
             let is_passed = other < id && record.detached && record.failed;
@@ -435,10 +435,9 @@ impl<'a> Model<'a> {
                     true => self.record(*id).finished = true,
                     false => self.record(*id).need = SKIPPED,
                 }
-                let partition = |id| self.places.get(id).map(|(partition, _)| *partition);
                 for (other, record) in self.records.iter_mut().filter(|_| !self.members.is_empty())
                 {
-                    if partition(other) == partition(id) {
+                    if share_partition(&self.places, *other, *id) {
                         record.end_claim();
                     }
                 }
@@ -463,9 +462,11 @@ impl<'a> Model<'a> {
         for (id, record) in self.records.iter_mut().filter(|(id, _)| is_moved(id)) {
             let (key, letter) = (record.key, letters.iter().find(|letter| letter.id == *id));
             let is_passed = is_below(id, |to| to.start);
-            // A letter whose source is gone stays, and so do the earlier ones of its key.
-            let is_only_copy =
-                letters.iter().any(|it| it.key == key && it.id >= *id && is_gone(&it.id));
+            // A letter whose source is gone stays, and so do the earlier ones of its key in that partition.
+            let is_only_copy = letters.iter().any(|it| {
+                let is_beside = share_partition(&self.places, it.id, *id);
+                it.key == key && it.id >= *id && is_beside && is_gone(&it.id)
+            });
             let detached =
                 self.scenario.policy == OnFailure::DeadLetter || self.released.contains(&key);
             let parked = Record { key, failed: true, detached, ..Record::default() };
@@ -553,4 +554,9 @@ impl Record {
             (self.need, self.succeeded) = (Need::May, false);
         }
     }
+}
+
+fn share_partition(places: &BTreeMap<Id, Place>, one: Id, other: Id) -> bool {
+    let partition = |id| places.get(&id).map(|(partition, _)| *partition);
+    partition(one) == partition(other)
 }
