@@ -90,8 +90,10 @@ fn fuzz_progress_headers() {
     };
     let fuzzer = Fuzzer::new([format::encode_header(LOG, GENERATION)]).repair(repair);
     fuzzer.cases(500).memory(256 << 10, 64).run(|header| {
+        let _ = format::decode_header(header, LOG);
+        // Zeros follow the header in its file, and can complete a truncated checksum.
         let is_good = matches!(
-            format::decode_header(header, LOG),
+            format::decode_header(&[header, &[0; 44]].concat(), LOG),
             // Each of the two opens takes a generation.
             FileHeader::Good { generation, .. } if generation < u64::MAX - 1
         );
