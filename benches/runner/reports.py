@@ -36,7 +36,8 @@ class Report:
         run.check_returncode()
         tables = re.findall(r"(?:^\|.*\n)+", run.stdout, re.MULTILINE)
         content = "\n".join(["", f"Measured {origin}, in one run.\n", *tables, ""])
-        self.page.write_text(marked.sub(lambda _: content, self.page.read_text(encoding="utf-8")), encoding="utf-8")
+        page = marked.sub(lambda _: content, self.page.read_text(encoding="utf-8"), count=1)
+        self.page.write_text(page, encoding="utf-8")
 
 
 def isolation(name: str, title: str, cases: str) -> Report:
