@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from . import build, plot, reports, results, tables
@@ -106,10 +107,10 @@ def select(patterns: list[str], smoke: bool) -> list[Case | Report]:
     # Reports have no tiny runs.
     available = [case for case in EVERY_CASE if not (smoke and isinstance(case, Report))]
     for pattern in patterns:
-        if not any(case.matches(pattern) for case in available):
+        if not any(fnmatchcase(case.name, pattern) for case in available):
             raise BenchmarkError(f"no case {pattern}{' with --smoke' if smoke else ''}; see --help")
     patterns = patterns or [target.case for target in TARGETS]
-    return [case for case in available if any(map(case.matches, patterns))]
+    return [case for case in available if any(fnmatchcase(case.name, pattern) for pattern in patterns)]
 
 
 class Output:

@@ -53,14 +53,10 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
         elif not (folder / name).is_file():
             raise BenchmarkError(f"{folder} has no {name}; add it, or leave out --bin-dir to build it")
     if any(arm.startswith("pc-") for arm in arms):
-        build_java()
+        maven = ["mvn", "-q", "-B", "compile", "dependency:copy-dependencies"]
+        maven += ["-DoutputDirectory=libs", "-DincludeScope=runtime"]
+        subprocess.run(maven, cwd=KAFKA / "java", stdout=sys.stderr, check=True)
     return folder
-
-
-def build_java() -> None:
-    maven = ["mvn", "-q", "-B", "compile", "dependency:copy-dependencies"]
-    maven += ["-DoutputDirectory=libs", "-DincludeScope=runtime"]
-    subprocess.run(maven, cwd=KAFKA / "java", stdout=sys.stderr, check=True)
 
 
 def build(name: str, needed: set[str], folder: Path) -> None:

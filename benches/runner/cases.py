@@ -1,7 +1,6 @@
 """What is measured, and which figures of it are stored."""
 
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 
 # The commit that some targets are relative to.
 BASELINE = "9b11103"
@@ -63,9 +62,6 @@ class Case:
     # The marker in README.md of the table that shows it.
     table: str
     keys: tuple[str, ...]
-
-    def matches(self, pattern: str) -> bool:
-        return fnmatchcase(self.name, pattern)
 
 
 @dataclass(frozen=True)

@@ -4,14 +4,12 @@ import re
 import subprocess
 import sys
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from pathlib import Path
 
-from .build import build_java
 from .paths import BENCHES, KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin
 
-PLOT = (sys.executable, str(KAFKA / "hot_key.py"), "--no-build")
+PLOT = (sys.executable, str(KAFKA / "hot_key.py"))
 SCALE = (str(ROOT / "scripts" / "kafka"), "run", "--", str(TARGET / "release" / "scale"))
 
 
@@ -22,9 +20,6 @@ class Report:
     title: str
     page: Path
     command: tuple[str, ...]
-
-    def matches(self, pattern: str) -> bool:
-        return fnmatchcase(self.name, pattern)
 
     def regenerate(self, origin: Origin) -> None:
         """Replaces the marked part of the page with the origin and the tables that the command prints."""
@@ -60,8 +55,6 @@ REPORTS = [
 
 
 def prepare(reports: list[Report]) -> None:
-    """Builds `scale`, and for a plot also Parallel Consumer."""
+    """Builds `scale`. The command of a plot builds Parallel Consumer itself."""
     if reports:
         subprocess.run(["cargo", "build", "--release", "-p", "scale", "--target-dir", "target"], cwd=BENCHES, check=True)
-    if any(report.command[: len(PLOT)] == PLOT for report in reports):
-        build_java()
