@@ -661,7 +661,8 @@ fn a_cluster_without_a_transaction_coordinator_is_reported_with_the_settings_to_
 fn an_output_that_is_acknowledged_without_an_offset_is_sent_again() {
     let cluster = Cluster::new(1);
     let site = Site::mocked(&cluster, "source", 1);
-    let target = Site::mocked(&cluster, "target", 1).log();
+    // The mock writes its commit markers with a checksum of zero.
+    let target = Site::mocked(&cluster, "target", 1).set("check.crcs", false).log();
     block_on(site.log().producer().send(Record::new("a", "1"))).unwrap();
     let duplicate = [Answer::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER];
     cluster.faults().request_errors(Api::Produce, &duplicate);
