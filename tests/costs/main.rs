@@ -25,6 +25,7 @@ use procession::{
 };
 use rig::Rig;
 use support::counting::Counting;
+use support::yield_once;
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -96,6 +97,27 @@ fn a_stream_stays_within_its_costs() {
     });
     assert_eq!(seen, RECORDS);
     costs.check("stream", RECORDS);
+}
+
+/// A loop that yields lets the driver run after each record, which it must rarely need to.
+#[test]
+fn short_turns_do_not_wake_the_driver() {
+    // The start and the end of a turn each read the clock, and so does a timeout. The driver reads it when it runs.
+    for (timeout, reads_per_turn) in [(None, 2), (Some(Duration::from_secs(5)), 3)] {
+        let (mut rig, mut consumer) = consumer();
+        if let Some(timeout) = timeout {
+            consumer = consumer.turn_timeout(timeout);
+        }
+        let mut deliveries = consumer.stream().unwrap();
+        rig.measure(async {
+            while let Some(delivery) = deliveries.next().await {
+                delivery.unwrap().ack().unwrap();
+                yield_once().await;
+            }
+        });
+        let (reads, least) = (rig.world.clock_reads() as usize, reads_per_turn * RECORDS);
+        assert!((least..least + RECORDS / 10).contains(&reads), "{timeout:?}: {reads} reads");
+    }
 }
 
 /// Sends `count` records, and waits for the receipts after every `in_flight` of them.

@@ -61,6 +61,11 @@ impl Virtual {
         world.now - world.start
     }
 
+    /// The calls of `now` since the time last jumped to a timer.
+    pub fn clock_reads(&self) -> u64 {
+        self.0.lock().unwrap().looks
+    }
+
     pub async fn sleep(&self, duration: Duration) {
         let mut timer = self.timer();
         let at = self.now() + duration;

@@ -29,7 +29,7 @@ pub(super) use inspect::{explain_group, status};
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::{Either, select, try_join_all};
 
@@ -41,6 +41,7 @@ use super::state::SLOW_AFTER;
 use crate::Error;
 use crate::log::Position;
 use crate::membership::{Membership, Seat, Subscription};
+use crate::runtime::later;
 use crate::signal::Seen;
 
 pub(crate) struct Driver {
@@ -142,26 +143,29 @@ async fn wake_up_loop(engine: &Engine) {
 
 /// Reports turns that exceed their timeout and cannot be cancelled.
 async fn watchdog_loop(engine: &Engine) {
-    if engine.options().turn_timeout.is_some() {
-        report_loop(engine, Engine::report_stuck_turns).await;
+    if let Some(limit) = engine.options().turn_timeout {
+        report_loop(engine, limit, Engine::report_stuck_turns).await;
     }
 }
 
 /// Reports turns that run for long, unless the turn timeout ends or reports them first.
 async fn slow_turns_loop(engine: &Engine) {
     if engine.options().turn_timeout.is_none_or(|limit| limit > SLOW_AFTER) {
-        report_loop(engine, Engine::report_slow_turns).await;
+        report_loop(engine, SLOW_AFTER, Engine::report_slow_turns).await;
     }
 }
 
-/// Calls `report` at the time that it returns, or else after the next change.
-async fn report_loop(engine: &Engine, report: fn(&Engine) -> Option<Instant>) {
+/// Calls `report` at the time that it returns, or else after the next change. It reports turns older than `limit`.
+async fn report_loop(engine: &Engine, limit: Duration, report: fn(&Engine) -> Option<Instant>) {
     let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
     loop {
-        match report(engine) {
-            Some(at) => sleep_until(&mut *timer, at).await,
-            None => engine.changed.changed(&mut seen).await,
+        let now = engine.runtime.now();
+        let next = report(engine);
+        if next.is_none() {
+            engine.changed.changed(&mut seen).await;
         }
+        // No new turn is due earlier. Checking at once would let every short turn wake the driver.
+        sleep_until(&mut *timer, next.unwrap_or_else(|| later(now, limit))).await;
     }
 }
 
