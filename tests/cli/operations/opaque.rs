@@ -9,10 +9,11 @@ const NOISY: u64 = 3_000;
 /// Runs a consumer that finishes only the last record, until its stored progress `is_ready`.
 fn isolate(
     folder: &Folder,
+    keys: u64,
     configure: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
     is_ready: fn(&IsolatedProgress) -> bool,
 ) {
-    let noisy = (1..NOISY).map(|number| Record::new(format!("noisy/{}", number % 300), ""));
+    let noisy = (1..NOISY).map(|number| Record::new(format!("noisy/{}", number % keys), ""));
     // A key with several records may get a cursor of its own, which the CLI can read.
     folder.append("orders", noisy.chain(["noisy/last", "quiet/0"].map(|key| Record::new(key, ""))));
     let log = folder.open("orders");
@@ -52,7 +53,8 @@ fn the_records_of_an_isolated_tenant_are_never_reported_as_finished() {
     let tenants = |builder: ConsumerBuilder| {
         builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
     };
-    isolate(&folder, tenants, |it| it.isolated_tenants() == 1);
+    // One record per key, because the cursor of a key would make the CLI refuse the second skip.
+    isolate(&folder, NOISY, tenants, |it| it.isolated_tenants() == 1);
     assert_unknown(&folder, "isolated tenant");
     assert_eq!(folder.fields("status orders", "isolated_tenants"), json!([1]));
     for offset in [0, 2_000] {
@@ -73,7 +75,7 @@ fn progress_in_an_overflow_log_is_reported_as_unknown_and_is_not_changed() {
     let overflow = |builder: ConsumerBuilder| {
         builder.progress_bytes_max(1_000).progress_overflow(folder.open("overflow"))
     };
-    isolate(&folder, overflow, |it| !it.uses_record_keys());
+    isolate(&folder, 300, overflow, |it| !it.uses_record_keys());
     assert_unknown(&folder, "overflow log");
     assert_eq!(folder.fields("status orders", "is_overflowed"), json!([true]));
     let skip = "skip orders --subscription billing --partition 0 --offset 7 --execute";
