@@ -3,14 +3,18 @@
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 
 use futures::executor::block_on;
 use procession::{
-    Batch, Budget, Class, Epoch, Failure, FileLog, Key, LetterKind, Letters, Log, Offset,
-    OffsetStore, Outcome, Partition, Policy, Record, Sequence, Stored, Turn, Want,
+    Batch, Budget, Class, ConsumerBuilder, Epoch, Failure, FileLog, GroupKey, Key, LetterKind,
+    Letters, Log, Offset, OffsetStore, Outcome, Partition, Policy, Position, Record, Sequence,
+    Stored, Turn, Want,
 };
 use tempfile::TempDir;
+
+use crate::support::hooked::Hooked;
 
 #[test]
 fn released_logs_keep_every_record() {
@@ -135,6 +139,74 @@ fn a_released_isolated_group_continues_at_its_cursor() {
     assert_eq!(by_group(handled.try_iter().collect()), format!("{backlog} {others}"));
 }
 
+#[test]
+fn a_released_isolated_tenant_continues_at_its_cursor() {
+    let fixture = Fixture::copy_of("1160061/tenants");
+    let progress = block_on(fixture.orders.store().read(&fixture.key(0))).unwrap().unwrap();
+    let isolated = progress.isolated().unwrap();
+    assert_eq!((isolated.isolated_tenants(), isolated.cursors.len()), (1, 1));
+    assert_eq!(fixture.records().len(), 349);
+    let tenant = |key: &GroupKey| Some(key.as_str()?.split_once('/')?.0.into());
+    let run = || fixture.run_with(|builder| builder.tenant("prefix", tenant));
+    let held = "quiet/dead-1 quiet/parked-1 quiet/parked-2";
+    assert_eq!(run(), fixture.unhandled_except(held));
+    fixture.redrive();
+    assert_eq!(run(), held);
+}
+
+#[test]
+fn released_progress_is_found_in_its_overflow_log() {
+    let fixture = Fixture::copy_of("1160061/overflow");
+    let options = FileLog::open(fixture.folder.path().join("overflow")).segment_bytes(96 << 10);
+    let options = options.round_bytes_max(40 << 10).record_bytes_max(32 << 10);
+    let overflow = options.progress_bytes(4 << 10).open_blocking().unwrap();
+    assert_eq!(fixture.records().len(), 609);
+    let run =
+        || fixture.run_with(|it| it.progress_bytes_max(384).progress_overflow(overflow.clone()));
+    let held = "dead-1 parked-1 parked-2";
+    assert_eq!(run(), fixture.unhandled_except(held));
+    fixture.redrive();
+    assert_eq!(run(), held);
+}
+
+#[test]
+fn a_released_summary_replaces_reading_the_parked_records() {
+    let fixture = Fixture::copy_of("1160061/summary");
+    let read = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&read);
+    let parked = Hooked::new(fixture.parked.clone()).on_read(async move |log, wants, max| {
+        let chunks = Log::read(&log, &wants, max).await?;
+        count.fetch_add(chunks.iter().map(|chunk| chunk.records.len()).sum(), SeqCst);
+        Ok(chunks)
+    });
+    fixture.append("parked0-202 parked1-202");
+    // The release has stored a redrive of `dead`.
+    assert_eq!(fixture.run_with(|builder| builder.on_exhausted(Policy::park(parked))), "dead-1");
+    assert!(read.load(SeqCst) < 400, "{read:?} records were read, and 402 were parked");
+
+    let backlog = numbered("parked", 0..2, 1..203);
+    assert_eq!(letters(&fixture.parked), backlog);
+    fixture.redrive();
+    assert_eq!(fixture.run(), backlog);
+    assert_eq!(fixture.run() + &letters(&fixture.parked) + &letters(&fixture.dead), "");
+}
+
+#[test]
+fn a_released_recycled_segment_revives_no_record_after_a_crash() {
+    let fixture = Fixture::copy_of("1160061/recycled");
+    let recovery = fixture.orders.recovery();
+    assert_eq!((recovery.clean, recovery.cut_bytes), (false, 0));
+    // Three records follow those that the release has handled.
+    let handled = fixture.handled().lines().count();
+    let first = block_on(fixture.orders.ends(Position::Earliest)).unwrap()[0].get() as usize;
+    let payloads = |numbers: Range<usize>| numbers.map(|n| format!("ok-{n}")).collect::<Vec<_>>();
+    assert!((1..handled).contains(&first), "the log starts at {first}");
+    assert_eq!(fixture.records(), payloads(first..handled + 3));
+    fixture.append(&format!("ok-{}", handled + 3));
+    assert_eq!(fixture.run(), payloads(handled..handled + 4).join(" "));
+    assert_eq!(fixture.reopen().records(), payloads(first..handled + 4));
+}
+
 struct Fixture {
     orders: FileLog,
     parked: FileLog,
@@ -152,13 +224,7 @@ impl Fixture {
     fn copy_of(name: &str) -> Self {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures");
         let folder = tempfile::tempdir().unwrap();
-        for log in Self::LOGS {
-            let target = folder.path().join(log);
-            fs::create_dir(&target).unwrap();
-            for file in fs::read_dir(source.join(name).join(log)).unwrap().map(Result::unwrap) {
-                fs::copy(file.path(), target.join(file.file_name())).unwrap();
-            }
-        }
+        copy_folder(&source.join(name), folder.path());
         Self::open(folder)
     }
 
@@ -191,6 +257,31 @@ impl Fixture {
         (0..end).filter(|offset| !progress.covers(Offset::new(*offset))).collect()
     }
 
+    /// The payloads in the first partition.
+    fn records(&self) -> Vec<String> {
+        let (mut records, max) = (Vec::new(), Budget::MAX);
+        let mut from = block_on(self.orders.ends(Position::Earliest)).unwrap()[0];
+        while from < block_on(self.orders.ends(Position::End)).unwrap()[0] {
+            let want = Want { partition: Partition::new(0), from, max };
+            let chunk = block_on(self.orders.read(&[want], max)).unwrap().remove(0);
+            records.extend(chunk.records.iter().map(payload));
+            from = chunk.next;
+        }
+        records
+    }
+
+    /// The payloads that the generator's handler has finished, one per line.
+    fn handled(&self) -> String {
+        fs::read_to_string(self.folder.path().join("handled.txt")).unwrap()
+    }
+
+    /// The other payloads, without those in `held`.
+    fn unhandled_except(&self, held: &str) -> String {
+        let (handled, mut records) = (self.handled(), self.records());
+        records.retain(|record| !handled.lines().chain(held.split(' ')).any(|it| it == record));
+        by_group(records)
+    }
+
     fn append(&self, payloads: &str) {
         for payload in payloads.split(' ') {
             let record = Record::new(group(payload).to_owned(), payload.to_owned());
@@ -208,14 +299,30 @@ impl Fixture {
 
     /// Runs the subscription to the end and returns the payloads that it delivered.
     fn run(&self) -> String {
+        self.run_with(|builder| builder)
+    }
+
+    fn run_with(&self, configure: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder) -> String {
         let (sender, handled) = mpsc::channel();
         let consumer = self.orders.subscribe("billing").until_end();
-        let run = consumer
+        let consumer = consumer
             .on_exhausted(Policy::park(self.parked.clone()))
-            .on_exhausted_of(Class::Corrupt, Policy::dead_letter(self.dead.clone()))
+            .on_exhausted_of(Class::Corrupt, Policy::dead_letter(self.dead.clone()));
+        let run = configure(consumer)
             .run(move |turn: Turn| std::future::ready(sender.send(payload(turn.record()))));
         assert_eq!(block_on(run).unwrap().turns_failed, 0);
         by_group(handled.try_iter().collect())
+    }
+}
+
+fn copy_folder(source: &Path, target: &Path) {
+    fs::create_dir_all(target).unwrap();
+    for entry in fs::read_dir(source).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), target.join(entry.file_name()));
+        match from.is_dir() {
+            true => copy_folder(&from, &to),
+            false => _ = fs::copy(from, to).unwrap(),
+        }
     }
 }
 
