@@ -52,7 +52,8 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
         "0006_faster_statements",
         "0007_additions",
         "0008_inbox_digests",
-        "0009_timers"
+        "0009_timers",
+        "0010_sequences"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

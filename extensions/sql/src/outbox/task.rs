@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt, Shared, join3};
 use futures::select_biased;
-use procession_core::{Error, ErrorKind, Log};
+use procession_core::{Error, ErrorKind, Growth, Log, Position};
 
 use super::dead_rows::{self, DeadRows};
 use super::holds;
@@ -163,6 +163,10 @@ impl<DB: Database> Task<'_, DB> {
 
     /// Publishes while the lease is valid. Returns whether a drain is complete.
     async fn lead(&self, epoch: i64) -> Result<bool, Error> {
+        // The previous relay may have known of added partitions, and no key may return to its old one.
+        if self.log.growth() != Growth::Coordinated {
+            self.log.ends(Position::Earliest).await?;
+        }
         let publisher = Publisher::new(Arc::clone(&self.log), self.table.name());
         let mut term = Term {
             epoch,

@@ -7,6 +7,7 @@ mod inbox;
 mod outbox;
 mod proxy;
 mod schema;
+mod sequences;
 mod support;
 mod timers;
 mod versions;

@@ -1,9 +1,15 @@
 //! Several relays of one outbox.
 
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use procession_core::ErrorKind;
+use async_trait::async_trait;
+use procession_core::{
+    Appending, Batch, Budget, Chunk, Error, ErrorKind, Growth, Log, LogInfo, Offset, Position,
+    Version, Want,
+};
 use procession_memory::MemoryLog;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -11,8 +17,53 @@ use tokio::task::spawn_blocking;
 
 use super::logs::*;
 
+/// Like a Kafka topic that has grown from one partition, it learns its count when it is asked for its ends.
+struct Grown(MemoryLog, AtomicBool);
+
+#[async_trait]
+impl Log for Grown {
+    fn info(&self) -> Arc<LogInfo> {
+        let mut info = self.0.info();
+        if !self.1.load(Ordering::SeqCst) {
+            Arc::make_mut(&mut info).partitions = NonZeroU32::MIN;
+        }
+        info
+    }
+
+    fn growth(&self) -> Growth {
+        Growth::Unordered
+    }
+
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.append(batch)
+    }
+
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        self.0.read(wants, max).await
+    }
+
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.1.store(true, Ordering::SeqCst);
+        self.0.ends(at).await
+    }
+
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.changed(seen).await
+    }
+}
+
 crate::on_each_database! {
     tests {
+        async fn a_relay_that_takes_over_routes_by_the_current_partition_count() {
+            let (db, log) = (test_db().await, MemoryLog::new(4));
+            let outbox = orders(&db.pool).await;
+            for is_current in [true, false] {
+                commit(&outbox, &db.pool, numbered(20, 1)).await;
+                outbox.relay(db.pool.clone(), Grown(log.clone(), is_current.into())).drain().await.unwrap();
+            }
+            assert_eq!(check_order(&log).await, (40, 0));
+        }
+
         async fn one_of_two_relays_publishes_and_hands_over_when_it_stops() {
             let (db, log) = (test_db().await, MemoryLog::new(4));
             let outbox = orders(&db.pool).await;

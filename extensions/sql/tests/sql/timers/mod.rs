@@ -3,4 +3,4 @@
 mod delivery;
 mod faults;
 mod firing;
-mod shop;
+pub(crate) mod shop;
