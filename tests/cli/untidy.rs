@@ -44,6 +44,7 @@ fn ditto_marks_that_join_rows_are_noted() {
 #[test]
 fn rows_that_are_not_data_are_skipped_or_noted() {
     assert_noted("id,v\na,1\nTotal,1\n", "line 3", &["a", "Total"]);
+    assert_noted("id,v\n# checked, 3 May\na,1\n", "looks like a comment", &["# checked", "a"]);
     assert_noted("id,v\n--,-\na,1\n", "line 2", &["a"]);
     assert_noted("id\na\nid\nb\n", "line 3", &["a", "id", "b"]);
     assert_noted("id\na\n\0\0\0\0", "line 3", &["a"]);

@@ -39,6 +39,8 @@
 //!   dropped with a note.
 //! - A total row, a row of dashes, a row that resembles a header, and ditto marks (`"`) that join
 //!   rows are kept, with a note.
+//! - CSV has no comments, and `#17` can be a key. So a row that starts with `#`, `//` or a similar
+//!   mark is kept with a note too, or is an error if it has another number of fields.
 //! - A key such as `1000.0` or `1.2E+11` is kept as written, with a note. It is a different key
 //!   from `1000`.
 //! - There are at most ten notes of each kind. `procession send` prints them on standard error,

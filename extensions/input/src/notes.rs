@@ -6,6 +6,7 @@ const NOTES_PER_KIND_MAX: u8 = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     Header,
+    Comment,
     JoinedRows,
     Total,
     Rule,
@@ -42,6 +43,7 @@ impl Note {
     fn describe(self, found: &str) -> String {
         match self {
             Self::Header => format!("{found} looks like a header, but is read as data"),
+            Self::Comment => format!("{found} looks like a comment, but is read as data"),
             Self::JoinedRows => format!(
                 "a quote joins lines that look like rows into one, {found}; if it is a ditto mark, write out the value"
             ),

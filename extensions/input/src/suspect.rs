@@ -24,6 +24,9 @@ const TOTALS: [&str; 18] = [
     "总计",
 ];
 
+/// How a comment starts. The marks with a space are common at the start of a value too.
+const COMMENT_MARKS: [&str; 7] = ["#", "//", "/*", "<!--", "-- ", "; ", "% "];
+
 /// Whether the line has only the characters with which reports draw lines, such as `----+----` or `--,-`.
 pub(crate) fn is_rule(line: &str, separator: u8) -> bool {
     line.bytes().all(|byte| byte == separator || b"-=_+:| \t\"".contains(&byte))
@@ -34,7 +37,9 @@ pub(crate) fn is_rule(line: &str, separator: u8) -> bool {
 pub(crate) fn note(values: &[String], key: Option<&str>) -> Option<Note> {
     let mut labels =
         values.iter().map(String::as_str).find(|it| !it.is_empty()).into_iter().chain(key);
-    if labels.any(is_total) {
+    if values.first().is_some_and(|first| COMMENT_MARKS.iter().any(|it| first.starts_with(it))) {
+        Some(Note::Comment)
+    } else if labels.any(is_total) {
         Some(Note::Total)
     } else if values.iter().flat_map(|it| it.chars()).all(|c| "-–—*.".contains(c)) {
         Some(Note::Placeholders)

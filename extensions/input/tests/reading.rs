@@ -188,6 +188,19 @@ fn doubtful_input_is_noted_a_few_times_and_other_input_is_not() {
         ("id,a\n1,x\nid,b\n", "line 3: \"id,b\" looks like a header"),
         ("id,role\nann,admin\nbob,id\n", "line 3: \"bob,id\" looks like a header"),
         ("id,2023,2024\na,1,2\n2025,2026,id\n", "line 3: \"2025,2026,id\" looks like a header"),
+        ("id,a\n# checked, 3 May\n1,x\n", "line 2: \"# checked, 3 May\" looks like a comment"),
+        (
+            "a;id\nx;1\n  // checked; 3 May\n",
+            "line 3: \"  // checked; 3 May\" looks like a comment",
+        ),
+        ("id\n1\n#2\n", "line 3: \"#2\" looks like a comment"),
+        ("id\ta\n-- checked\tMay\n", "line 2: \"-- checked\\tMay\" looks like a comment"),
+        ("id,a\n/* checked, May */\n", "line 2: \"/* checked, May */\" looks like a comment"),
+        ("id,a\n; checked, May\n", "line 2: \"; checked, May\" looks like a comment"),
+        (
+            "id,a\n\"# checked, 3 May\",\n",
+            "line 2: \"\\\"# checked, 3 May\\\",\" looks like a comment",
+        ),
         ("id,a\n-,-\n", "line 2: \"-,-\" has only placeholders"),
         ("id,a\n===,===\n", "line 2: skipping"),
         ("id,a\n1\0\0,x\n", "line 2: found NUL"),
@@ -201,6 +214,7 @@ fn doubtful_input_is_noted_a_few_times_and_other_input_is_not() {
     for text in [CLEAN, "id,a\nid,7\n1.5,total\n", "{\"id\":true}\n{\"id\":-7}\n{\"id\":\"1.0\"}"] {
         assert_eq!(notes(text), [""; 0], "{text:?}");
     }
+    assert_eq!(notes("id,a\n1,# 2\n-1,x\n/home,x\n--all,x\n"), [""; 0]);
     let many = notes(&"{\"id\":1.0}\n".repeat(50));
     assert!(many.len() == 10 && many[9].ends_with("not reported)"), "{many:?}");
 }
