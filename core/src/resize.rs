@@ -34,6 +34,9 @@ impl Resize {
 }
 
 /// What happens to the order of keys when a log gains partitions; see [`Log::growth`](crate::Log::growth).
+///
+/// Unless it is `Coordinated`, a sender that takes over from another one first calls [`Log::ends`](crate::Log::ends),
+/// which must bring [`LogInfo::partitions`](crate::LogInfo::partitions) up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Growth {

@@ -3,6 +3,8 @@
 //! Most of it by dropping a run with everything it spawned, which is a crash as far as anything durable
 //! can tell; once by processes that abort.
 
+mod healthy_keys;
+
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::future::pending;
@@ -132,10 +134,10 @@ fn a_record_that_ends_the_process_goes_to_the_policy_once_its_attempts_are_used_
             ended = live();
         }
         assert_given_up(&ended.unwrap()[0], poison);
-        // No record was marked at the first crash.
-        assert_eq!(deaths, ATTEMPTS + 1);
+        // No record was marked at the first two crashes.
+        assert_eq!(deaths, ATTEMPTS + 2);
         let runs = disk.runs.lock().unwrap().clone();
-        assert_eq!(runs[&poison], ATTEMPTS + 1, "and it never ran again");
+        assert_eq!(runs[&poison], ATTEMPTS + 2, "and it never ran again");
         // Somebody mends the handler.
         let builder = ConsumerBuilder::new("test", disk.log.clone(), disk.store.clone());
         disk.live(None, vec![builder.until_end()]).unwrap()[0].as_ref().unwrap();
@@ -163,7 +165,7 @@ fn members_of_one_process_do_not_answer_for_the_record_of_another() {
     let failed: Vec<_> = ended.iter().filter(|result| result.is_err()).collect();
     assert_eq!(failed.len(), 1, "{ended:?}");
     assert_given_up(failed[0], poison);
-    assert_eq!(deaths, ATTEMPTS + 1);
+    assert_eq!(deaths, ATTEMPTS + 2);
 }
 
 #[test]
@@ -214,7 +216,8 @@ fn after_a_crash_a_stream_gets_its_suspects_one_by_one_and_everything_in_the_end
             }
         });
     };
-    // Twice dropped with twenty deliveries: the first time nothing was marked, the second time all were.
+    // Dropped three times with twenty deliveries, which were marked the third time.
+    deliver(20);
     deliver(20);
     deliver(20);
     let world = Virtual::new();
@@ -294,7 +297,7 @@ fn a_process_that_aborts_at_a_record_gives_it_up_after_its_attempts() {
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(aborts < 20 && !said.contains("panicked"), "{said}");
     }
-    assert_eq!(aborts, ATTEMPTS + 1);
+    assert_eq!(aborts, ATTEMPTS + 2);
     let effects = fs::read_to_string(folder.path().join("effects")).unwrap();
     let mut next: BTreeMap<&str, u64> = BTreeMap::new();
     for line in effects.lines() {

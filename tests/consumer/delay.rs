@@ -1,5 +1,7 @@
 //! `delay_by`: no record runs early, memory stays bounded, and the wait is no fault.
 
+mod misdated;
+
 use std::cell::{Cell, RefCell};
 use std::future::{Ready, ready};
 use std::sync::Arc;
@@ -246,11 +248,12 @@ fn a_record_from_the_future_holds_only_its_key_shows_as_a_stall_and_can_be_skipp
         Ok(chunks)
     });
     let builder = ConsumerBuilder::new("test", log, site.store.clone());
+    for (key, number) in [("a", 0), ("b", 0), ("a", 1)] {
+        site.world.block_on(site.send(key, number));
+    }
+    site.world.block(HOUR);
     site.run(builder.runtime(site.world.clone()).workers(1).delay_by(HOUR), async |handle| {
-        for (key, number) in [("a", 0), ("b", 0), ("a", 1)] {
-            site.send(key, number).await;
-        }
-        site.world.sleep(HOUR * 2).await;
+        site.world.sleep(HOUR / 2).await;
         site.assert_on_time(1);
         assert_eq!(handle.explain_group("a").await.unwrap()[0].state, GroupCondition::Delayed);
         assert!(handle.status().await.partitions[0].oldest_age.is_some());

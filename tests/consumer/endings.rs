@@ -1,5 +1,7 @@
 //! Runs that are ended, dropped, or blocked, and what the next one gets.
 
+mod release;
+
 use std::future::{pending, poll_fn};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,7 +9,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use procession::{ConsumerBuilder, Error, ErrorKind, GroupState, Log, Offset, Turn};
+use procession::{
+    ConsumerBuilder, Error, ErrorKind, Failure, GroupState, Log, Offset, Position, Turn,
+};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of};
@@ -327,4 +331,31 @@ fn the_drain_and_an_unanswered_commit_share_drain_within() {
     });
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Timeout);
     assert_eq!(world.elapsed(), ms(30_500));
+}
+
+#[test]
+fn until_end_leaves_later_records_to_the_next_run_if_the_handler_postpones_them() {
+    let (world, log, store) = (Virtual::new(), MemoryLog::new(3), MemoryStore::new());
+    let effects = Effects::default();
+    world.block_on(fill(log.clone(), round_robin(33, 33)));
+    for round in 1..=3 {
+        let ends = log.ends(Position::End).shared();
+        let handler = async |turn: Turn| {
+            let ends = ends.clone().await.map_err(Failure::permanent)?;
+            let end = ends.get(turn.partition().number() as usize);
+            if end.is_none_or(|end| turn.offset() >= *end) {
+                return Err(Failure::postpone(Duration::from_secs(3_600)));
+            }
+            // Long enough for the follow-ups of other keys to be read.
+            world.sleep(ms(10 * turn.offset().get())).await;
+            fill(log.clone(), [(turn.group().unwrap().to_string(), round.to_string())]).await;
+            effects.add(&turn);
+            Ok(())
+        };
+        let run = builder(&world, &log, &store).until_end().run_local(handler);
+        let summary = world.block_on(run).unwrap();
+        assert!(summary.turns_done == 33 && summary.turns_postponed > 0, "{summary:?}");
+    }
+    assert_eq!(effects.assert_ordered_and_complete(99), 0);
+    assert!(world.elapsed() < ms(10_000), "{:?}", world.elapsed());
 }

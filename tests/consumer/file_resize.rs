@@ -353,3 +353,30 @@ fn a_held_group_is_not_overtaken_when_its_record_was_removed_between_kept_segmen
     check_held_groups_are_not_overtaken(&["trim", "7"], false, true);
     check_held_groups_are_not_overtaken(&["7", "trim", "reopen"], true, true);
 }
+
+#[cfg(unix)]
+#[test]
+fn handles_of_a_shared_log_that_have_not_seen_its_resize_keep_order_and_find_letters() {
+    let (site, ledger) = (Site::new(|it| it), Ledger::default());
+    let open = |name| Site::options(&site.folder, name).partitions(1).shared().open_blocking();
+    let [copies, stale_copies] = ["copies"; 2].map(|name| open(name).unwrap());
+    let [parked, stale_parked, operator] = ["parked"; 3].map(|name| open(name).unwrap());
+    block_on(try_join_all([copies.resize(4), parked.resize(4)])).unwrap();
+    let run = |copies: &FileLog, parked: &FileLog| {
+        let output = procession::Output::new(copies.clone());
+        let builder = site.log.subscribe("s").on_exhausted(Policy::park(parked.clone()));
+        let handler = async |turn: Turn| match turn.payload() == b"1" && !turn.is_redriven() {
+            true => Err(Failure::permanent("broken")),
+            false => turn.emit(&output, turn.record().original()),
+        };
+        block_on(builder.output(&output).until_end().run_local(handler)).unwrap();
+    };
+    block_on(site.send(0..20, 0..2));
+    run(&copies, &parked);
+    block_on(site.send(0..20, 2..3));
+    run(&stale_copies, &stale_parked);
+    assert_eq!(block_on(Letters::new(operator).redrive_all()).unwrap(), 40);
+    run(&stale_copies, &stale_parked);
+    consume_to_end(copies.subscribe("next"), &ledger);
+    assert_eq!((ledger.done(), ledger.repeats()), (60, 0));
+}

@@ -70,6 +70,25 @@ fn blocked_records_that_fill_the_budget_do_not_stop_other_partitions() {
 }
 
 #[test]
+fn paused_partitions_that_fill_the_budget_do_not_stop_the_others() {
+    let world = Virtual::new();
+    world.block_on(async {
+        let builder = builder(&world, &backlog().await, &MemoryStore::new());
+        let consumer = builder.budget(BUDGET).build().unwrap();
+        let handle = consumer.handle();
+        for partition in (0..20).map(Partition::new) {
+            handle.pause_partition(PartitionId::new(LogId::new(0), partition));
+        }
+        let run = consumer.run(async |_: Turn| Ok::<_, Error>(()));
+        let watch = async {
+            world.sleep(ms(1000)).await;
+            handle.shutdown().await
+        };
+        assert_eq!(futures::join!(run, watch).0.unwrap().records_done, 44 * 3);
+    });
+}
+
+#[test]
 fn large_records_that_are_retried_stay_within_the_byte_budget() {
     let world = Virtual::new();
     world.block_on(async {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::future_not_send, reason = "the fixture is used on one thread")]
 
+mod removed;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;

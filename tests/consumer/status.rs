@@ -283,3 +283,38 @@ fn commits_that_fail_for_ten_seconds_make_a_consumer_unready_until_one_succeeds(
         assert_eq!(log.info().name, handle.status().await.partitions[0].log);
     });
 }
+
+#[test]
+fn health_names_what_keeps_every_turn_from_starting() {
+    let (world, store) = (Virtual::new(), MemoryStore::new());
+    let log = log_of(&world, 1, &[&["retried"; 200][..], &["healthy"]].concat());
+    let builder = builder(&world, &log, &store).budget(Budget::new(100, 1 << 20));
+    run_during(&world, builder.isolated_groups_max(0), by_key, async |handle| {
+        let cause = || {
+            handle.health().problems.into_iter().find_map(|problem| match problem {
+                HealthProblem::Stalled { cause, .. } => Some(cause),
+                _ => None,
+            })
+        };
+        world.sleep(ms(50_000)).await;
+        assert_eq!(cause(), None);
+        world.sleep(ms(20_000)).await;
+        let cause = cause().unwrap();
+        assert!(
+            cause.contains("its budget is full; the group at offset 0 is backing off"),
+            "{cause}"
+        );
+        assert!(handle.health().ready);
+    });
+}
+
+#[test]
+fn keys_that_wait_for_reasons_of_their_own_are_no_stall() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &["hung", "retried", "blocked", "parked", "paused", "healthy"]);
+    run_during(&world, failing(&world, &log), by_key, async |handle| {
+        handle.pause_group("paused");
+        world.sleep(ms(300_000)).await;
+        assert_eq!(handle.health().problems, []);
+    });
+}

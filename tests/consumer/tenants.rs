@@ -2,6 +2,8 @@
 
 #![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
 
+mod stuck;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -119,13 +119,13 @@ async fn long_retries_are_reported_each_time_the_wait_doubles() -> anyhow::Resul
 async fn unlimited_retries_do_not_allow_a_crash_loop() -> anyhow::Result<()> {
     let log = MemoryLog::new(1);
     log.producer().send(Record::new("order-1", "paid")).await?;
-    // The first crash precedes the marks, and eight more are counted.
-    for run in 1..=10 {
+    // The first two crashes precede the marks, and eight more are counted.
+    for run in 1..=11 {
         let consumer = subscribe(&log).retry(Retry::unlimited());
         let running = consumer.run_local(|_| std::future::pending::<anyhow::Result<()>>());
         // Dropping a run leaves the same progress as a crash.
         let ended = tokio::time::timeout(60 * SECOND, running).await.ok().transpose()?;
-        assert_eq!(ended.map(|summary| summary.records_skipped), (run == 10).then_some(1));
+        assert_eq!(ended.map(|summary| summary.records_skipped), (run == 11).then_some(1));
     }
     Ok(())
 }

@@ -23,3 +23,4 @@ mod seeks;
 mod sources;
 mod summaries;
 mod trouble;
+mod upgrades;

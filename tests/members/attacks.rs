@@ -112,7 +112,7 @@ fn a_hook_that_panics_while_another_member_takes_over_does_not_end_that_one() {
             world.sleep(ms(100)).await;
             make().until_end().run(nothing).await
         };
-        let (first, second) = join(first.run(nothing), second).await;
+        let (first, second) = Box::pin(join(first.run(nothing), second)).await;
         second.unwrap();
         let error = first.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unknown, "{error}");

@@ -15,6 +15,9 @@ mod oracle;
 mod outputs;
 mod scenario;
 mod shrink;
+mod stuck;
+#[path = "../support/mod.rs"]
+mod support;
 mod transactions;
 mod world;
 
@@ -84,6 +87,8 @@ fn seeds_that_found_rare_faults_pass() {
     check(1693..1694, |seed| Scenario::draw(seed, false).with_options().with_live_commands());
     // A retry succeeds after `park_when_full` has chosen its key.
     check(2383..2384, |seed| Scenario::draw(seed, false).with_options().with_outputs());
+    // A transaction fails during a handoff, while a turn runs.
+    check(2008..2009, |seed| Scenario::draw(seed, false).with_options().with_outputs());
     // An outage of a tenant that has only a redrive.
     check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
     // A seek abandons a replay of parked records, whose keys a resize has moved.
@@ -154,40 +159,41 @@ fn setting(name: &str) -> Option<u64> {
 
 /// Runs the seeds, and returns in how many each feature had an effect.
 fn check(seeds: Range<u64>, draw: fn(u64) -> Scenario) -> BTreeMap<&'static str, u64> {
-    let queue = Mutex::new(seeds.clone());
     let totals = Mutex::new((BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<u64>>::new()));
-    let next = || queue.lock().expect("not poisoned").next();
-    let work = || {
-        while let Some(seed) = next() {
-            let scenario = draw(seed);
-            let outcome = run(&scenario);
-            let mut totals = totals.lock().expect("not poisoned");
-            for (feature, fired) in coverage::fired(&scenario, &outcome) {
-                *totals.0.entry(feature).or_default() += u64::from(fired);
-            }
-            let Some(fault) = &outcome.fault else { continue };
-            let failed = totals.1.entry(fault.rule).or_default();
-            failed.push(seed);
-            let is_first = failed.len() == 1;
-            drop(totals);
-            println!("seed {seed}: {}: {}", fault.rule, fault.detail);
-            if is_first {
-                // A run on real threads may never fail in the same way again.
-                let with_history = seeds.end - seeds.start == 1 || !scenario.is_simulated();
-                report(scenario, outcome, with_history);
-            }
+    for_each_seed(seeds.clone(), |seed| {
+        let scenario = draw(seed);
+        let outcome = run(&scenario);
+        let mut totals = totals.lock().expect("not poisoned");
+        for (feature, fired) in coverage::fired(&scenario, &outcome) {
+            *totals.0.entry(feature).or_default() += u64::from(fired);
         }
-    };
-    // Scenarios on real threads mostly wait.
-    std::thread::scope(|scope| {
-        for _ in 0..setting("PROCESSION_THREADS").unwrap_or(4) {
-            scope.spawn(work);
+        let Some(fault) = &outcome.fault else { return };
+        let failed = totals.1.entry(fault.rule).or_default();
+        failed.push(seed);
+        let is_first = failed.len() == 1;
+        drop(totals);
+        println!("seed {seed}: {}: {}", fault.rule, fault.detail);
+        if is_first {
+            // A run on real threads may never fail in the same way again.
+            let with_history = seeds.end - seeds.start == 1 || !scenario.is_simulated();
+            report(scenario, outcome, with_history);
         }
     });
     let (coverage, failed) = totals.into_inner().expect("not poisoned");
     println!("seeds={seeds:?} failed={} {coverage:?}", failed.values().flatten().count());
     assert!(failed.is_empty(), "failing seeds: {failed:?}; repeat one with PROCESSION_SEED");
     coverage
+}
+
+fn for_each_seed(seeds: Range<u64>, run: impl Fn(u64) + Sync) {
+    let queue = Mutex::new(seeds);
+    let next = || queue.lock().expect("not poisoned").next();
+    // Scenarios on real threads mostly wait.
+    std::thread::scope(|scope| {
+        for _ in 0..setting("PROCESSION_THREADS").unwrap_or(4) {
+            scope.spawn(|| std::iter::from_fn(next).for_each(&run));
+        }
+    });
 }
 
 fn report(scenario: Scenario, outcome: Outcome, with_history: bool) {

@@ -124,8 +124,13 @@ pub(crate) fn bind_commits(statement: Statement, batch: &[Commit<'_>]) -> Statem
         .bind(each(batch, |it| it.key.subscription.as_bytes().to_vec()))
         .bind(each(batch, |it| it.key.partition.get() as i32))
         .bind(each(batch, |it| signed(it.epoch.get())))
-        .bind(each(batch, |it| signed(it.progress.next.get())))
+        .bind(each(batch, |it| signed(retained_from(it.progress).get())))
         .bind(each(batch, |it| it.progress.to_bytes()))
+}
+
+/// The column `next`, which only retention reads.
+fn retained_from(progress: &Progress) -> Offset {
+    progress.checked_records().map_or(progress.next, |it| it.start.min(progress.next))
 }
 
 /// Decodes its answer.

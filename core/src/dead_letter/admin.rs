@@ -10,7 +10,8 @@ use bytes::Bytes;
 use super::control::{ControlRecord, Target};
 use super::index::PartitionIndex;
 use super::letter::Letter;
-use super::scan::{append_one, end_of, for_each, offsets_of};
+use super::renames::Renames;
+use super::scan::{append_one, end_of, for_each};
 use super::selector::{Listed, Whose};
 use crate::log::{Log, Position};
 use crate::store::Key;
@@ -61,6 +62,7 @@ use crate::{Error, ErrorKind};
 #[derive(Clone)]
 pub struct Letters {
     log: Arc<dyn Log>,
+    renames: Renames,
 }
 
 /// A group with unfinished letters, as returned by [`Letters::list`].
@@ -120,7 +122,8 @@ pub type Placed = ((Partition, Offset), Letter);
 impl Letters {
     /// Creates a handle for this dead-letter or park log. Performs no I/O.
     pub fn new(log: impl Log + 'static) -> Self {
-        Self { log: Arc::new(log) }
+        let renames = Renames::default();
+        Self { log: renames.apply_to(Arc::new(log)), renames }
     }
 
     /// Lists the groups with unfinished letters, sorted by origin and then by position.
@@ -361,8 +364,8 @@ impl Letters {
 
     /// The end of each partition. A call sees and affects nothing beyond them.
     async fn ends(&self) -> Result<BTreeMap<Partition, Offset>, Error> {
-        let partitions = (0..self.log.readable_partitions().get()).map(Partition::new);
-        offsets_of(&*self.log, partitions.collect(), Position::End).await
+        // Not `readable_partitions`: another process may have added some.
+        Ok((0..).map(Partition::new).zip(self.log.ends(Position::End).await?).collect())
     }
 
     /// Builds the index of every source partition that is stored in `partition`, below `to`. Also
@@ -372,18 +375,15 @@ impl Letters {
         partition: Partition,
         to: Offset,
     ) -> Result<(BTreeMap<Key, PartitionIndex>, Range<Offset>), Error> {
-        let mut indexes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
         let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        let new = |key: &Key| PartitionIndex::new(Arc::new(key.clone()));
-        for_each(&*self.log, partition, from, to, |stored| {
-            if let Some((key, control)) = ControlRecord::read(&stored) {
-                indexes.entry(key).or_insert_with_key(new).apply(stored.offset, control);
-            }
-        })
-        .await?;
+        let mut indexes = self.control_records(partition, from..to).await?;
+        if indexes.keys().any(|key| self.renames.is_former(key.log)) {
+            // The records before the first claim under a new identity were read under the former one.
+            indexes = self.control_records(partition, from..to).await?;
+        }
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
-                let index = indexes.entry((*letter.origin).clone()).or_insert_with_key(new);
+                let index = indexes.entry((*letter.origin).clone()).or_insert_with_key(new_index);
                 index.see(stored.offset, &letter);
             }
         })
@@ -402,6 +402,23 @@ impl Letters {
             .await?;
         }
         Ok((indexes, from..to))
+    }
+
+    /// The indexes that the control records in a span of `partition` add up to.
+    async fn control_records(
+        &self,
+        partition: Partition,
+        Range { start: from, end: to }: Range<Offset>,
+    ) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
+        let mut indexes = BTreeMap::new();
+        for_each(&*self.log, partition, from, to, |stored| {
+            if let Some((key, control)) = ControlRecord::read(&stored) {
+                self.renames.note_control(&stored, key.log);
+                indexes.entry(key).or_insert_with_key(new_index).apply(stored.offset, control);
+            }
+        })
+        .await?;
+        Ok(indexes)
     }
 
     /// Visits the unfinished letters in `partition`.
@@ -425,6 +442,10 @@ impl Letters {
     fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("find dead letters in log \"{}\"", self.log.info().name))
     }
+}
+
+fn new_index(key: &Key) -> PartitionIndex {
+    PartitionIndex::new(Arc::new(key.clone()))
 }
 
 /// Applies later attempts, skips and payload replacements to a letter.

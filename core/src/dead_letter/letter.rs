@@ -246,7 +246,7 @@ pub(super) fn is_key(key: &Key, subscription: &str, log: LogUuid, partition: Par
     (key.log, key.partition, &*key.subscription) == (log, partition, subscription)
 }
 
-fn log_of(word: &str) -> Option<LogUuid> {
+pub(super) fn log_of(word: &str) -> Option<LogUuid> {
     u128::from_str_radix(word, 16).ok().map(LogUuid::from_u128)
 }
 

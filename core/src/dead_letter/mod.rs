@@ -10,6 +10,7 @@
 //! - `load`, `batcher`, `scan`: read the indexes of many claims in shared passes.
 //! - `summary`, `encoding`: the stored result of a load, from which the next one continues.
 //! - `reconcile`: detects progress resets and deleted letters.
+//! - `renames`: follows a source log that gets another identity.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `admin`, `selector`: [`Letters`] and [`Whose`].
 
@@ -23,6 +24,7 @@ mod index;
 mod letter;
 mod load;
 mod reconcile;
+mod renames;
 mod replay;
 mod scan;
 mod selector;
@@ -42,5 +44,6 @@ pub(crate) use load::{
     retry_if_trimmed,
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
+pub(crate) use renames::Renames;
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};

@@ -83,6 +83,7 @@ impl fmt::Display for Explain {
             GroupState::CircuitOpen => f.write_str("waiting for the circuit breaker to close")?,
             GroupState::Redriving => f.write_str("waiting for a redrive")?,
             GroupState::Suspect => f.write_str("waiting to run alone after a crash")?,
+            GroupState::CrashGuard => f.write_str("waiting for crash-loop detection")?,
             GroupState::Loading => f.write_str("waiting for the record to be read again")?,
             GroupState::Committing => f.write_str("waiting for a commit")?,
             GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
@@ -163,6 +164,8 @@ pub enum GroupState {
     },
     /// Waiting because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget.
     OutputsFull,
+    /// Waiting while the consumer looks for a record that [crashes the process](crate::Warning::CrashLoop).
+    CrashGuard,
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

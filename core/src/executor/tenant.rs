@@ -43,7 +43,7 @@ impl TenantLimits {
         self
     }
 
-    /// Limits its concurrent turns. By default, busy tenants leave a sixteenth of the consumer's
+    /// Limits its concurrent turns. With any limit or none, busy tenants leave a sixteenth of the consumer's
     /// [`concurrency`](crate::ConsumerBuilder::concurrency), at least one worker, to the others, in case their turns
     /// hang. Each other tenant can take half of what is left of that.
     pub const fn concurrency(mut self, turns: usize) -> Self {

@@ -8,12 +8,14 @@ use std::collections::btree_map::Entry;
 use super::access::Access;
 use crate::Error;
 use crate::dead_letter::{end_of, read_next};
-use crate::log::{Chunk, Position};
+use crate::log::{Chunk, Log, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
 use crate::types::{IsolatedProgress, Marks, Offset, Partition, Progress, Timestamp};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
                              position, or leave one member running and repeat the seek for all partitions";
+const ACROSS_GROWTH: &str = "records from before it would run after their successors in an added partition; seek \
+                             all partitions, to the earliest offset or to a time";
 /// How long a producer may route by the old partition count: Kafka's default `metadata.max.age.ms`.
 const GROWTH_NOTICED_WITHIN_MS: i64 = 300_000;
 
@@ -41,13 +43,11 @@ impl<'a> Planned<'a> {
     pub(super) async fn conflict(&mut self) -> Result<Option<(Partition, String)>, Error> {
         let resizes = self.access.log.resizes().await?;
         let resizes: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
-        let grown = self.ends_at_growth().await?;
+        let mut first_times = BTreeMap::new();
         for (partition, to) in self.moved.clone() {
-            if let Some(end) = grown.get(partition.get() as usize)
-                && to < *end
-                && to < self.stored(partition).await?.0.end()
-            {
-                return Ok(Some((partition, ACROSS_RESIZE.to_owned())));
+            if self.replays_across_growth(partition, to, &mut first_times).await? {
+                let cause = if self.is_live { ACROSS_RESIZE } else { ACROSS_GROWTH };
+                return Ok(Some((partition, cause.to_owned())));
             }
             if !resizes.is_empty()
                 && let Some(cause) = self.seek_conflict(partition, to, &resizes).await?
@@ -58,28 +58,38 @@ impl<'a> Planned<'a> {
         Ok(None)
     }
 
-    /// For a log that lists no resizes: offsets from which no key has moved to a partition that keeps running.
-    async fn ends_at_growth(&self) -> Result<Vec<Offset>, Error> {
+    /// For a log that lists no resizes: whether the replay may include keys that have since moved to a partition that
+    /// does not repeat. `first_times` caches the log time of each added partition's first record.
+    async fn replays_across_growth(
+        &mut self,
+        partition: Partition,
+        to: Offset,
+        first_times: &mut BTreeMap<Partition, Option<Timestamp>>,
+    ) -> Result<bool, Error> {
         let log = &*self.access.log;
-        let (Growth::Multiples { original }, true) = (log.growth(), self.is_live) else {
-            return Ok(Vec::new());
-        };
+        let Growth::Multiples { original } = log.growth() else { return Ok(false) };
         let (mut grown_at, count) = (None, log.readable_partitions().get());
-        let added = (original..count).map(Partition::new);
-        for partition in added.filter(|it| !self.moved.contains_key(it)) {
-            let start = end_of(log, partition, Position::Earliest).await?;
-            let end = end_of(log, partition, Position::End).await?;
-            let mut spans = [(partition, start..end)].into();
-            while let Some(chunks) = read_next(log, &mut spans).await? {
-                if let Some(first) = chunks.iter().find_map(|chunk| chunk.records.first()) {
-                    grown_at = grown_at.max(Some(first.log_time.as_millis()));
-                    break;
-                }
+        // Each count is a multiple of the original one, so keys move only to these.
+        let children = (partition.get()..count).step_by(original.max(1) as usize).skip(1);
+        for child in children.map(Partition::new) {
+            if self.moved.contains_key(&child) || !self.is_live && !self.has_finished(child).await?
+            {
+                continue;
             }
+            grown_at = grown_at.max(match first_times.entry(child) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(unknown) => *unknown.insert(first_time(log, child).await?),
+            });
         }
-        let Some(millis) = grown_at else { return Ok(Vec::new()) };
-        let noticed = Timestamp::from_millis(millis.saturating_add(GROWTH_NOTICED_WITHIN_MS));
-        log.ends(Position::Time(noticed)).await
+        let Some(time) = grown_at else { return Ok(false) };
+        let noticed = time.as_millis().saturating_add(GROWTH_NOTICED_WITHIN_MS);
+        let end = end_of(log, partition, Position::Time(Timestamp::from_millis(noticed))).await?;
+        Ok(to < end && to < self.stored(partition).await?.0.end())
+    }
+
+    async fn has_finished(&mut self, partition: Partition) -> Result<bool, Error> {
+        let (progress, start) = self.stored(partition).await?;
+        Ok(progress.end() > *start)
     }
 
     /// A record of the chunk whose barrier may still be closed, and what to do about it.
@@ -161,7 +171,7 @@ impl<'a> Planned<'a> {
                 if is_replayed && moved.is_none() && is_live {
                     return Ok(Some(ACROSS_RESIZE.to_owned()));
                 }
-                if is_replayed && moved.is_none() && progress.end() > other_end.max(*start) {
+                if is_replayed && moved.unwrap_or_else(|| progress.end()) > other_end.max(*start) {
                     return Ok(Some(format!(
                         "records from before it would run after their successors in partition {other}; seek all \
                          partitions, to the earliest offset or to a time"
@@ -194,6 +204,19 @@ impl<'a> Planned<'a> {
             }
         })
     }
+}
+
+/// The log time of the partition's first record.
+async fn first_time(log: &dyn Log, partition: Partition) -> Result<Option<Timestamp>, Error> {
+    let start = end_of(log, partition, Position::Earliest).await?;
+    let end = end_of(log, partition, Position::End).await?;
+    let mut spans = [(partition, start..end)].into();
+    while let Some(chunks) = read_next(log, &mut spans).await? {
+        if let Some(first) = chunks.iter().find_map(|chunk| chunk.records.first()) {
+            return Ok(Some(first.log_time));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether the next claim may restore dead letters, because the partition is or will be `moved` past their replay.

@@ -25,8 +25,9 @@ pub use self::seek::{PartitionSeek, SeekRequest};
 pub use self::skip::{SkipRequest, SkippedRecord};
 pub use self::target::SeekTo;
 use crate::Error;
-use crate::log::Log;
+use crate::log::{Log, Position};
 use crate::membership::LocalMembership;
+use crate::resize::Growth;
 use crate::store::OffsetStore;
 use crate::types::{Offset, Partition, Progress};
 
@@ -121,6 +122,22 @@ impl SubscriptionOffsets {
         moved: BTreeMap<Partition, Offset>,
     ) -> Result<(), Error> {
         seek::check_barriers(&self.0, Planned::live(&self.0, moved)).await
+    }
+
+    /// Whether that rule allows a running consumer to repeat one partition from `next` on.
+    pub(crate) async fn allows_rewind(
+        &self,
+        partition: Partition,
+        next: Offset,
+    ) -> Result<bool, Error> {
+        let log = &self.0.log;
+        let is_resized =
+            matches!(log.growth(), Growth::Multiples { .. }) || !log.resizes().await?.is_empty();
+        if !is_resized {
+            return Ok(true);
+        }
+        let to = next.max(log.end(partition, Position::Earliest).await?.unwrap_or_default());
+        Ok(Planned::live(&self.0, [(partition, to)].into()).conflict().await?.is_none())
     }
 }
 

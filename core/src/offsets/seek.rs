@@ -37,8 +37,8 @@ const CLAIMS_MAX: usize = 32;
 ///
 /// # Several logs and resized logs
 /// If the subscription reads several logs, seek each on its own. After a resize, a seek is refused
-/// if it replays only one partition from before the resize, or passes a record whose predecessor is
-/// unfinished or may be parked. Seeks and skips do not read the park log, so any parked group in
+/// if it replays records from before the resize without their successors, or passes a record whose
+/// predecessor is unfinished or may be parked. Seeks and skips do not read the park log, so any parked group in
 /// the predecessor's partition counts.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until `dry_run` or `execute` is awaited"]

@@ -257,7 +257,9 @@ fn finished(old: &Progress, offset: Offset, key: Option<&GroupKey>) -> Result<Pr
             at_record.for_each(|cursor| cursor.next = offset.after());
             isolated.others = isolated.others.and([offset]);
             // The enclosing ranges apply to every group, whether or not it has a cursor.
-            isolated.into_progress(&old.done.with([offset]), &marks)
+            let new = isolated.into_progress(&old.done.with([offset]), &marks);
+            // The stored digest may refer to the old ranges.
+            new.with_key_digest(old.key_digest())
         }
     };
     let mut skipped = old.skipped();

@@ -55,6 +55,10 @@ impl Overflow {
         Self { log, bytes_max, rewrite_every, written: Mutex::default() }
     }
 
+    pub(crate) fn log(&self) -> &dyn Log {
+        &*self.log
+    }
+
     /// Whether the store can take this progress as it is.
     pub(crate) fn fits(&self, progress: &Progress) -> bool {
         progress.to_bytes().len() <= self.bytes_max

@@ -3,6 +3,7 @@
 //! ```text
 //!   6 skipped   n x (gap: varint)                            records that an operator skipped, ascending
 //!   7 keys      from: varint | length: varint | sum: u32     see `KeyDigest`; only beside cursors
+//!               [sum: u32 | [ranges]]                        see `UnfinishedSum`; by default, the progress's own ranges
 //! 100 copied    (empty)                                      two stores have this progress
 //! 101 finished  offset: varint | hash: u64                    see `Fingerprint`; only in a custom store
 //! 102 left      progress                                      what a seek replaced during a replay of dead letters
@@ -13,13 +14,14 @@
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
+use std::ops::Range;
 
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
-use super::progress::{put_varint, take_varint};
+use super::progress::{put_varint, take_ranges, take_varint};
 use super::raised_epochs::real;
-use super::{Epoch, Marks, Offset, Progress, Stored};
+use super::{Epoch, Marks, Offset, Progress, Ranges, Stored};
 
 const SKIPPED: u8 = 6;
 const KEYS: u8 = 7;
@@ -29,10 +31,20 @@ const LEFT: u8 = 102;
 const COMMITTER: u8 = 103;
 
 /// A checksum of the ordering keys that a key extractor gave to the records at `from..to`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyDigest {
     pub(crate) from: Offset,
     pub(crate) to: Offset,
+    pub(crate) sum: u32,
+    /// Earlier versions ignore it, and write none.
+    pub(crate) unfinished: Option<UnfinishedSum>,
+}
+
+/// The checksum without the records that were finished before the isolation. They are finished under any function, and
+/// retention may have removed them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnfinishedSum {
+    pub(crate) finished: Ranges,
     pub(crate) sum: u32,
 }
 
@@ -75,21 +87,45 @@ impl Progress {
         self.with_mark(SKIPPED, (!value.is_empty()).then(|| value.into()))
     }
 
+    /// The records that the next owner reads to check the cursors of [isolated](Self::isolated) groups against its
+    /// `tenant` and `ordering_key` functions, if there are any. Some are finished, and a few may be below
+    /// [`next`](Self::next). Retention should keep them, or the cursors may be discarded.
+    #[must_use]
+    pub fn checked_records(&self) -> Option<Range<Offset>> {
+        let KeyDigest { from, to, .. } = self.key_digest()?;
+        // A writer that does not know the digest preserves it.
+        self.isolated().map(|_| from..to)
+    }
+
     pub(crate) fn key_digest(&self) -> Option<KeyDigest> {
         let value = self.mark(KEYS)?;
         let mut rest = &value[..];
         let from = take_varint(&mut rest)?;
         let to = from.checked_add(take_varint(&mut rest)?)?;
-        let sum = u32::from_be_bytes(*rest.first_chunk()?);
-        Some(KeyDigest { from: Offset::new(from), to: Offset::new(to), sum })
+        let (sum, rest) = rest.split_first_chunk()?;
+        let unfinished = rest.split_first_chunk().and_then(|(sum, mut ranges)| {
+            let finished = match ranges {
+                [] => self.done.clone(),
+                _ => take_ranges(Offset::ZERO, &mut ranges)?,
+            };
+            Some(UnfinishedSum { finished, sum: u32::from_be_bytes(*sum) })
+        });
+        let (from, to) = (Offset::new(from), Offset::new(to));
+        Some(KeyDigest { from, to, sum: u32::from_be_bytes(*sum), unfinished })
     }
 
     pub(crate) fn with_key_digest(&self, digest: Option<KeyDigest>) -> Self {
-        let encode = |KeyDigest { from, to, sum }| {
+        let encode = |KeyDigest { from, to, sum, unfinished }| {
             let mut value = Vec::new();
             put_varint(&mut value, from.get());
             put_varint(&mut value, to.get() - from.get());
             value.extend(sum.to_be_bytes());
+            if let Some(UnfinishedSum { finished, sum }) = unfinished {
+                value.extend(sum.to_be_bytes());
+                if finished != self.done {
+                    Self::with_done(Offset::ZERO, finished).put_ranges(&mut value);
+                }
+            }
             value.into()
         };
         self.with_mark(KEYS, digest.map(encode))
@@ -179,6 +215,19 @@ mod tests {
     }
 
     #[test]
+    fn a_digest_lists_the_finished_ranges_only_if_the_progress_has_others() {
+        let [from, finished, to] = [5, 7, 9].map(Offset::new);
+        let (with, without) = (Progress::at(from).and([finished]), Progress::at(from));
+        let unfinished = Some(UnfinishedSum { finished: with.done.clone(), sum: 2 });
+        let digest = KeyDigest { from, to, sum: 1, unfinished };
+        for (progress, ranges) in [(with, &[][..]), (without, &[1, 7, 1][..])] {
+            let marked = progress.with_key_digest(Some(digest.clone()));
+            assert_eq!(marked.marks[2..], [&[5, 4, 0, 0, 0, 1, 0, 0, 0, 2][..], ranges].concat());
+            assert_eq!(marked.key_digest().as_ref(), Some(&digest));
+        }
+    }
+
+    #[test]
     fn a_fingerprint_is_stable() {
         let (offset, log_time) = (Offset::new(300), Timestamp::from_millis(7));
         let (routing, record) = (RoutingEpoch::FIRST, Record::new("key", "payload"));
@@ -194,8 +243,10 @@ mod tests {
     fn the_encoding_is_stable_and_each_mark_can_be_removed() {
         let open = Progress { marks: Bytes::from_static(&[1, 0]), ..Progress::default() };
         let skipped = [0, 300].map(Offset::new).into();
-        let digest = KeyDigest { from: Offset::new(5), to: Offset::new(9), sum: 0x0102_0304 };
-        let all = open.with_copied(true).with_key_digest(Some(digest)).with_skipped(&skipped);
+        let [from, to] = [5, 9].map(Offset::new);
+        let digest = KeyDigest { from, to, sum: 0x0102_0304, unfinished: None };
+        let all =
+            open.with_copied(true).with_key_digest(Some(digest.clone())).with_skipped(&skipped);
         assert_eq!(all.marks[..], [1, 0, 6, 3, 0, 0xac, 2, 7, 6, 5, 4, 1, 2, 3, 4, 100, 0]);
         assert_eq!(
             (all.skipped(), all.key_digest(), all.is_copied()),

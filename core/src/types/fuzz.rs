@@ -26,6 +26,7 @@ fn marks() -> Marks {
     };
     Marks {
         open: true,
+        crashed_below: Some(Offset::new(600)),
         suspects: [(Offset::new(10), 1), (Offset::new(500), 2)].into(),
         letters: [LogName(7), LogName(9)].into(),
         checkpoints: Some(vec![checkpoint, Checkpoint { log: LogName(9), ..checkpoint }]),

@@ -125,6 +125,11 @@ impl IsolatedProgress {
         candidates.iter().map(|it| &it.progress).chain([own.unwrap_or(&self.others)])
     }
 
+    /// Whether neither the group nor its tenant has a cursor.
+    pub(crate) fn is_among_others(&self, key: Option<&GroupKey>) -> bool {
+        self.position(key).is_none() && self.tenant_position(key).is_none()
+    }
+
     fn tenant_position(&self, key: Option<&GroupKey>) -> Option<usize> {
         let tenant = self.rule.as_ref().filter(|_| !self.tenants.is_empty())?.hash_of(key?);
         self.tenants.binary_search_by_key(&tenant, |cursor| cursor.tenant).ok()

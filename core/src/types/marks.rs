@@ -3,7 +3,8 @@
 //! ```text
 //! marks:     entries x (tag: u8 | length: varint | value), by ascending tag
 //!   0 isolated     see `isolated.rs`                  the cursors of isolated groups, or a pointer (`overflow.rs`)
-//!   1 open         (empty)                            a claim started turns and has not shut down cleanly
+//!   1 open         (empty), or offset: varint         a claim started turns and has not shut down cleanly; the offset
+//!                                                     is `crashed_below`, which earlier versions ignore and drop
 //!   2 suspects     n x (gap: varint, crashes: varint) unfinished records, ascending; gap from the previous
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
 //!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
@@ -35,6 +36,9 @@ const REPLAYS: u8 = 8;
 pub(crate) struct Marks {
     /// Turns were started, and no clean shutdown was recorded since.
     pub(crate) open: bool,
+    /// The claim followed an unclean stop, at which records below this offset may have been running. Stored only if
+    /// it is `open`.
+    pub(crate) crashed_below: Option<Offset>,
     /// Records that may have crashed the process, with the number of crashes while each ran.
     pub(crate) suspects: BTreeMap<Offset, u32>,
     /// The logs that hold groups. A consumer that ignored one would let newer records overtake the
@@ -48,25 +52,43 @@ pub(crate) struct Marks {
 
 impl Marks {
     /// An upper bound for the encoded size with this many suspects and dead-letter logs, excluding
-    /// checkpoints and unknown entries.
+    /// checkpoints, unknown entries and `crashed_below`.
     pub(crate) const fn bytes_max(suspects: usize, logs: usize) -> usize {
         let letters = if logs > 0 { 1 + 10 + 4 * logs } else { 0 };
         2 + 1 + 10 + 15 * suspects + letters
     }
 
+    /// The most [`suspects_bytes`](Self::suspects_bytes) that fit beside `crashed_below` into the
+    /// [`bytes_max`](Self::bytes_max) of this many suspects.
+    pub(crate) const fn suspects_bytes_max(suspects: usize) -> usize {
+        (15 * suspects).saturating_sub(10)
+    }
+
+    pub(crate) fn suspects_bytes(&self) -> usize {
+        self.encode_suspects().len()
+    }
+
+    fn encode_suspects(&self) -> Vec<u8> {
+        let (mut value, mut last) = (Vec::new(), 0);
+        for (offset, crashes) in &self.suspects {
+            put_varint(&mut value, offset.get() - last);
+            put_varint(&mut value, u64::from(*crashes));
+            last = offset.get();
+        }
+        value
+    }
+
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut entries = self.others.clone();
         if self.open {
-            entries.insert(OPEN, Bytes::new());
+            let mut value = Vec::new();
+            if let Some(below) = self.crashed_below {
+                put_varint(&mut value, below.get());
+            }
+            entries.insert(OPEN, value.into());
         }
         if !self.suspects.is_empty() {
-            let (mut value, mut last) = (Vec::new(), 0);
-            for (offset, deaths) in &self.suspects {
-                put_varint(&mut value, offset.get() - last);
-                put_varint(&mut value, u64::from(*deaths));
-                last = offset.get();
-            }
-            entries.insert(SUSPECTS, value.into());
+            entries.insert(SUSPECTS, self.encode_suspects().into());
         }
         if !self.letters.is_empty() {
             let names = self.letters.iter().flat_map(|name| name.0.to_be_bytes());
@@ -113,7 +135,10 @@ impl Marks {
             let (value, behind) = rest.split_at_checked(length)?;
             rest = behind;
             match *tag {
-                OPEN => marks.open = true,
+                OPEN => {
+                    marks.open = true;
+                    marks.crashed_below = take_varint(&mut &*value).map(Offset::new);
+                }
                 SUSPECTS => marks.suspects = read_suspects(value)?,
                 LETTERS => marks.letters = read_letters(value)?,
                 CHECKPOINTS => marks.checkpoints = Some(Checkpoint::read_all(value)?),
@@ -195,6 +220,15 @@ mod tests {
             assert_eq!(Marks::from_bytes(&marks.to_bytes()).unwrap(), marks);
         }
         assert!(Marks::default().to_bytes().is_empty());
+    }
+
+    #[test]
+    fn an_earlier_crash_is_stored_in_the_open_mark() {
+        let crashed_below = Some(Offset::new(300));
+        let marks = Marks { open: true, crashed_below, ..Marks::default() };
+        assert_eq!(marks.to_bytes()[..], [1, 2, 0xac, 2]);
+        assert_eq!(Marks::from_bytes(&marks.to_bytes()).unwrap(), marks);
+        assert!(Marks { open: false, ..marks }.to_bytes().is_empty());
     }
 
     #[test]

@@ -21,7 +21,7 @@ mod tenant;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest, Replay};
-pub(crate) use extra_marks::{Fingerprint, KeyDigest};
+pub(crate) use extra_marks::{Fingerprint, KeyDigest, UnfinishedSum};
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
 pub(crate) use filter::Filter;

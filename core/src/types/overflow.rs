@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::isolated::{TAG, checksum};
 use super::progress::put_varint;
-use super::{Epoch, Marks, Offset, Partition, Progress};
+use super::{Epoch, KeyDigest, Marks, Offset, Partition, Progress};
 
 /// Record keys have 0 or 1, and key extractors 4 or more.
 const ORDERING: u32 = 2;
@@ -65,14 +65,18 @@ impl Progress {
         put_varint(&mut mark, 4 + value.len() as u64);
         let small =
             Self { marks: [&mark[..], &checksum(&value), &value].concat().into(), ..offsets };
-        let all = self.for_repeat().with_key_digest(None).marks;
+        let plain = self.for_repeat();
+        // Retention of the source log needs its offsets.
+        let digest = self.key_digest().map(|it| KeyDigest { unfinished: None, ..it });
+        let (checked, all) =
+            (plain.with_key_digest(digest).marks, plain.with_key_digest(None).marks);
         // The overflow log has every mark. Without it, only these are needed to keep order.
         let Marks { open, letters, checkpoints, .. } = Marks::from_bytes(&all).ok()?;
         let needed = Marks { open, letters, checkpoints, ..Marks::default() }.to_bytes();
         let with = |marks: &Bytes| {
             small.with_other_marks(marks).with_skipped(&skipped).with_committer(self.committer())
         };
-        [all, needed].iter().map(with).find(|it| it.to_bytes().len() <= bytes_max)
+        [checked, all, needed].iter().map(with).find(|it| it.to_bytes().len() <= bytes_max)
     }
 
     /// A copy without cursors or a pointer, from which a claim continues as it does after a seek.

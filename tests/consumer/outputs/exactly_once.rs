@@ -192,6 +192,23 @@ fn a_refused_output_fails_its_record_and_none_of_its_turn_is_visible() {
 }
 
 #[test]
+fn many_refused_outputs_are_not_taken_for_crashes() {
+    let records = (0..160).map(|n| (format!("g{n}"), if n % 4 == 0 { "large" } else { "small" }));
+    let site = Site::new(records.map(|(key, payload)| (key, payload.to_owned())));
+    let script = Script { refuses: Some("large"), takes: ms(20), ..Script::default() };
+    let builder = script.builder(&site).on_exhausted(Policy::park(site.parked.clone()));
+    let summary = site.finish(builder, async |turn| {
+        turn.emit(&site.output, turn.record().record.clone())?;
+        Ok(())
+    });
+    assert_eq!((summary.unwrap().records_parked, site.sent()), (40, vec!["small".to_owned(); 120]));
+    // This store names one refused output at a time.
+    assert_eq!(site.warned(|it| matches!(it, Warning::OutputsDiscarded { .. })), 40);
+    assert_eq!(site.warned(|it| it.to_string().contains("the process ended")), 0);
+    assert_eq!(site.warned(|it| it.to_string().contains("unclean stops")), 0);
+}
+
+#[test]
 fn a_slow_key_is_in_no_transaction_until_it_ends() {
     let (site, script) = (Site::new(round_robin(3, 30)), Script::default());
     let handler = async |turn: Turn| {

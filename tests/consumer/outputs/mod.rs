@@ -230,6 +230,28 @@ fn an_output_that_its_log_refuses_fails_only_its_own_record() {
 }
 
 #[test]
+fn one_repeat_covers_the_refused_outputs_of_many_keys() {
+    let payload =
+        |n: usize| if n.is_multiple_of(4) && n < 160 { "large".to_owned() } else { n.to_string() };
+    let site = Site::new((0..320).map(|n| (format!("g{}", n % 160), payload(n))));
+    site.set_fault(Fault::RefusesBatch("large"));
+    let builder = site.builder().on_exhausted(Policy::park(site.parked.clone()));
+    let summary = site.finish(builder, async |turn| {
+        turn.emit(&site.output, turn.record().record.clone())?;
+        Ok(())
+    });
+    assert_eq!(summary.unwrap().records_parked, 80);
+    assert_eq!(site.warned(|it| matches!(it, Warning::OutputsDiscarded { .. })), 1);
+    let mut sent = std::collections::BTreeSet::new();
+    for n in site.sent().iter().map(|it| it.parse::<usize>().unwrap()) {
+        assert!(n % 4 != 0, "{n} has overtaken a refused output");
+        assert!(n < 160 || sent.contains(&(n - 160)), "{n} has overtaken its predecessor");
+        sent.insert(n);
+    }
+    assert_eq!(sent.len(), 240);
+}
+
+#[test]
 fn refused_outputs_fail_their_records_although_their_neighbours_get_transient_errors() {
     let site = Site::new(round_robin(3, 12));
     site.set_fault(Fault::RefusesKey("g1"));

@@ -6,6 +6,7 @@ mod keyless;
 mod operators;
 mod parking;
 mod random;
+mod rewinds;
 mod split_groups;
 
 use std::num::NonZeroU32;

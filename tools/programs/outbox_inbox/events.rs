@@ -16,16 +16,17 @@ pub(crate) struct Event {
 
 pub(crate) fn read(path: &Path) -> Result<Vec<Event>, BoxError> {
     let columns = ["case", "activity", "timestamp"];
-    let reader = Reader::new(File::open(path)?, &columns, Options::default())?;
+    let mut reader = Reader::new(File::open(path)?, &columns, Options::default())?;
     if reader.format() == Format::Empty {
         return Err("line 1: the file is empty; expected a header".into());
     }
     let mut events = Vec::new();
-    for row in reader {
+    for row in reader.by_ref() {
         let row = row?;
         let [case_id, activity, timestamp] = [0, 1, 2].map(|at| row.field(at).to_owned());
         events.push(Event { case_id, activity, timestamp });
     }
+    reader.take_notes().iter().for_each(|note| eprintln!("{}: {note}", path.display()));
     Ok(events)
 }
 

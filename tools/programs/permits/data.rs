@@ -60,15 +60,16 @@ pub(crate) fn shipped() -> PathBuf {
 pub(crate) fn read(path: &Path, key: &str) -> Result<Data, BoxError> {
     let name = path.display();
     let file = File::open(path).map_err(|error| format!("cannot read {name}: {error}"))?;
-    let reader = Reader::new(file, &[key, "activity", "resource", "timestamp"], Options::default())
-        .map_err(|error| format!("cannot read {name}: {error}"))?;
+    let mut reader =
+        Reader::new(file, &[key, "activity", "resource", "timestamp"], Options::default())
+            .map_err(|error| format!("cannot read {name}: {error}"))?;
     if reader.format() == Format::Empty {
         return Err(
             format!("cannot read {name}: line 1: the file is empty; expected a header").into()
         );
     }
     let mut data = Data { rows: Vec::new(), cases: HashMap::new(), problem: None };
-    for record in reader {
+    for record in reader.by_ref() {
         let record = match record {
             Ok(record) => record,
             Err(error) => {
@@ -82,6 +83,7 @@ pub(crate) fn read(path: &Path, key: &str) -> Result<Data, BoxError> {
         data.cases.entry(row.case.clone()).or_default().push(data.rows.len());
         data.rows.push(row);
     }
+    reader.take_notes().iter().for_each(|note| eprintln!("{name}: {note}"));
     Ok(data)
 }
 

@@ -193,6 +193,13 @@ fn empty_keys_quotes_and_line_breaks_are_values_like_any_other() {
 }
 
 #[test]
+fn a_doubtful_line_is_noted() {
+    let stage = Stage::new(&(rows(3, 1) + "# checked,by,Ann,3 May\n"));
+    let complaint = stage.run(&["--work-ms", "0"]).complaint();
+    assert!(complaint.contains("line 5") && complaint.contains("a comment"), "{complaint}");
+}
+
+#[test]
 fn another_column_may_be_the_group() {
     let stage = Stage::new(&rows(100, 10));
     let line = stage.run(&["--work-ms", "0", "--key", "resource"]).holds(100);

@@ -326,6 +326,10 @@ impl Writer {
         if let Err(e) = self.sync() {
             return Err((io::Error::other(e), None));
         }
+        // Nothing would overwrite the removed records in the rest of a sealed segment.
+        if let Err(e) = self.stale.wipe(&*self.file) {
+            return Err((e, Some(roll)));
+        }
         let header = SegmentHeader {
             log: self.stream.log,
             codecs: self.config.codec.bit(),

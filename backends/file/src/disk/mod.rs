@@ -63,6 +63,13 @@ pub trait Disk: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Whether the file has another name: it has several hard links, or `path` is a symbolic link.
+    /// Such a file may be an archive, so it is deleted instead of reused. Default: `false`.
+    fn is_linked(&self, path: &Path) -> bool {
+        let _ = path;
+        false
+    }
+
     /// The type of the entry at `path`.
     ///
     /// # Errors

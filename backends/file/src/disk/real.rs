@@ -3,7 +3,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 #[cfg(unix)]
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 #[cfg(windows)]
 use std::os::windows::fs::FileExt;
 use std::path::Path;
@@ -53,6 +53,15 @@ impl Disk for RealDisk {
 
     fn is_real(&self) -> bool {
         true
+    }
+
+    fn is_linked(&self, path: &Path) -> bool {
+        let Ok(found) = fs::symlink_metadata(path) else { return false };
+        #[cfg(unix)]
+        if found.is_file() && found.nlink() > 1 {
+            return true;
+        }
+        found.is_symlink()
     }
 
     fn kind(&self, path: &Path) -> io::Result<Kind> {

@@ -10,8 +10,10 @@
 //!
 //! A segment is eligible if the newer ones reach the size limit, or if it is old enough. It is
 //! removed unless a subscription has an unfinished record in it. An older pinned segment does not
-//! prevent that, which leaves a gap in the offsets.
+//! prevent that, which leaves a gap in the offsets. While a subscription has cursors, the records
+//! that its next claim checks stay too.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,12 +84,15 @@ pub(crate) struct SubscriptionProgress {
 pub(crate) struct Finished {
     pub(crate) next: u64,
     done: Vec<(u64, u64)>,
+    /// See [`Progress::checked_records`].
+    checked: Range<u64>,
 }
 
 impl Finished {
     pub(crate) fn of(progress: &Progress) -> Self {
         let done = progress.done.iter().map(|(from, to)| (from.get(), to.get())).collect();
-        Self { next: progress.next.get(), done }
+        let checked = progress.checked_records().map_or(0..0, |it| it.start.get()..it.end.get());
+        Self { next: progress.next.get(), done, checked }
     }
 
     /// The lowest offset in `from..to` that is not finished.
@@ -119,6 +124,15 @@ impl SubscriptionProgress {
             let offset = finished.first_unfinished(from, to)?;
             Some((Partition::new(*partition), Offset::new(offset)))
         })
+    }
+
+    /// The first unfinished record of a partition whose next claim checks records in that segment.
+    fn checks(&self, segment: &Segment, next: &Segment) -> Option<(Partition, Offset)> {
+        let (partition, finished) = self.partitions.iter().find(|(partition, finished)| {
+            let (from, to) = (segment.header.base_of(*partition), next.header.base_of(*partition));
+            from.max(finished.checked.start) < to.min(finished.checked.end)
+        })?;
+        Some((Partition::new(*partition), Offset::new(finished.next)))
     }
 
     fn last_active(&self, rules: &RetentionRules, now: i64) -> i64 {
@@ -221,8 +235,7 @@ impl Decision {
         };
     }
 
-    /// Records the subscriptions with unfinished records in a segment. Returns whether there are
-    /// any.
+    /// Records the subscriptions that need records in a segment. Returns whether there are any.
     fn pin(
         &mut self,
         subscriptions: &[SubscriptionProgress],
@@ -231,7 +244,9 @@ impl Decision {
     ) -> bool {
         let before: u64 = self.pins.iter().map(|pin| pin.bytes).sum();
         for subscription in subscriptions {
-            let Some((partition, offset)) = subscription.pin(segment, next) else { continue };
+            let pin =
+                subscription.pin(segment, next).or_else(|| subscription.checks(segment, next));
+            let Some((partition, offset)) = pin else { continue };
             match self.pins.iter_mut().find(|pin| pin.subscription == subscription.name) {
                 Some(pin) => pin.bytes += segment.size(),
                 None => self.pins.push(Pin {

@@ -105,6 +105,8 @@ impl Folder {
             return self.unlink(path);
         }
         match self.disk.rename(path, &self.at(UNFINISHED)) {
+            // After the rename, because until then another link can be made.
+            Ok(()) if self.unlink_if_linked(UNFINISHED)? => Ok(()),
             Ok(()) if reuse == Reuse::Unchanged => {
                 self.unlink(&self.at(SPARE))?;
                 self.finish_spare()
@@ -127,7 +129,17 @@ impl Folder {
         }
     }
 
+    /// Removes a file that is about to be reused, if writing to it would change an archive.
+    fn unlink_if_linked(&self, name: &str) -> io::Result<bool> {
+        let path = self.at(name);
+        if !self.disk.is_linked(&path) {
+            return Ok(false);
+        }
+        self.unlink(&path).map(|()| true)
+    }
+
     fn open_spare(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        self.unlink_if_linked(SPARE)?;
         match self.disk.open(&self.at(SPARE), false) {
             Ok(file) => Ok(Some(file)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -147,6 +159,7 @@ impl Folder {
             Some(_) => self.unlink(&self.at(SPARE))?,
             None => {}
         }
+        self.unlink_if_linked(UNFINISHED)?;
         let unfinished = self.at(UNFINISHED);
         let file = self.disk.open(&unfinished, true)?;
         let size = file.size()?;

@@ -183,3 +183,63 @@ fn opens_a_recycled_segment_of_a_killed_process() {
     let log = reopened(&disk, busy.stored, "the fixture");
     assert_eq!((log.recovery().rewritten_records, log.recovery().cut_bytes), (BATCH, 0));
 }
+
+#[test]
+fn a_segment_that_large_records_seal_early_keeps_no_removed_records() {
+    let disk = MemoryDisk::new();
+    let options = standing(&disk).record_bytes_max(15 << 10).retain_bytes(256 << 10);
+    let (log, steps) = options.open_stepped().unwrap();
+    let mut busy = Busy { disk, log, steps, stored: 0 };
+    (0..200).for_each(|_| assert!(busy.send()));
+    while busy.log.handles().stream.watermarks().earliest()[0] < busy.stored {
+        let large = Batch::one(Partition::new(0), record("a", &"y".repeat(14_000)));
+        drop(busy.log.append(large));
+        busy.run();
+    }
+    busy.close();
+    for (path, bytes) in image(&busy.disk) {
+        assert!(!bytes.windows(16).any(|it| it == [b'x'; 16]), "{}", path.display());
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_file_that_has_another_name_is_never_reused() {
+    use std::fs;
+    // A busy log reuses a file unchanged, and a slow one zeroes it first.
+    for (step_ms, is_symbolic) in [(0, false), (60_000, false), (0, true)] {
+        let (folder, clock) = (tempfile::tempdir().unwrap(), Arc::new(TestClock::default()));
+        let (path, archive) = (folder.path().join("log"), folder.path().join("archive"));
+        let options = || {
+            let options = FileLog::open(&path).segment_bytes(64 << 10).record_bytes_max(4 << 10);
+            options.clock(Arc::<TestClock>::clone(&clock)).progress_bytes(4 << 10)
+        };
+        let log = options().open_blocking().unwrap();
+        fill(&log, 0, "a", 2);
+        block_on(log.close()).unwrap();
+        fs::create_dir(&archive).unwrap();
+        let names = ["00000000000000000001.seg", "00000000000000000002.seg", SPARE];
+        for (own, other) in names.map(|name| (path.join(name), archive.join(name))) {
+            if is_symbolic {
+                fs::rename(&own, &other).unwrap();
+                std::os::unix::fs::symlink(&other, &own).unwrap();
+            } else {
+                fs::hard_link(&own, &other).unwrap();
+            }
+        }
+        let archived = || names.map(|name| fs::read(archive.join(name)).unwrap());
+        let before = archived();
+        // With this limit, the first segment is removed just after a roll has taken the spare.
+        let (log, mut steps) = options().retain_bytes(192 << 10).open_stepped().unwrap();
+        for _ in 0..150 {
+            clock.wall.fetch_add(step_ms, std::sync::atomic::Ordering::SeqCst);
+            drop(log.append(Batch::one(Partition::new(0), record("a", &"y".repeat(3_000)))));
+            while let Some(worker) = steps.ready().first().copied() {
+                steps.step(worker);
+            }
+        }
+        assert!(log.handles().stream.segments()[0].id() > 3);
+        let is_intact: Vec<_> = archived().iter().zip(&before).map(|(a, b)| a == b).collect();
+        assert_eq!(is_intact, [true; 3], "step {step_ms}, symbolic: {is_symbolic}");
+    }
+}

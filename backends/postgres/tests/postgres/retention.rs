@@ -1,8 +1,12 @@
 //! Retention and housekeeping.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use procession_core::{BoxError, ErrorKind, Log, Position, SeekTo};
+use procession_core::{
+    BoxError, Budget, ErrorKind, Failure, Log, Partition, Position, Record, SeekTo, Turn, Warning,
+};
 use procession_postgres::{PostgresLog, migrate};
 use sqlx::PgPool;
 
@@ -36,6 +40,57 @@ async fn retention_by_age_waits_for_every_subscription() {
     assert_eq!(log.subscriptions().await.unwrap(), ["billing".into()]);
     maintain(&db.pool).await;
     assert_eq!(read_all(&log).await.len(), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn retention_behind_the_moving_cursor_of_a_tenant_repeats_nothing_after_a_restart() {
+    let db = database().await;
+    let options = PostgresLog::open(&db.pool, "orders").partitions(1).segment_bytes(64 << 10);
+    let log = options.retain_for(Duration::ZERO).await.unwrap();
+    let offsets = log.offsets("billing");
+    offsets.seek(SeekTo::Earliest).execute().await.unwrap();
+    let record = |n: u64| Record::new(format!("noisy/{}", n % 500), "");
+    // Each of these ends a segment.
+    let ends = [1_009, 2_011, 3_001, 30_000];
+    for (from, to) in [0].into_iter().chain(ends).zip(ends) {
+        commit(&db.pool, &log, (from..to).map(record).collect()).await;
+        log.ends(Position::End).await.unwrap();
+        maintain(&db.pool).await;
+    }
+    commit(&db.pool, &log, vec![Record::new("quiet/1", "")]).await;
+    let (quiet, discards) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    for below in [0, 1_009, 2_011, 3_001, 3_002] {
+        let (runs, warnings) = (Arc::clone(&quiet), Arc::clone(&discards));
+        let consumer = log
+            .subscribe("billing")
+            .tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
+            .budget(Budget::new(400, 1 << 20))
+            .on_warning(move |it| {
+                warnings.fetch_add(matches!(it, Warning::IsolationDiscarded { .. }).into(), SeqCst);
+            });
+        let consumer = consumer.build().unwrap();
+        let handle = consumer.handle();
+        let run = tokio::spawn(consumer.run(move |turn: Turn| {
+            let offset = turn.offset().get();
+            runs.fetch_add((offset == 30_000).into(), SeqCst);
+            let waits = (below..30_000).contains(&offset);
+            std::future::ready(match waits {
+                true => Err(Failure::postpone(Duration::from_secs(600))),
+                false => Ok(()),
+            })
+        }));
+        let has_moved = async || {
+            let progress = offsets.progress(Partition::new(0)).await.unwrap().unwrap();
+            progress.next.get() == below && progress.end().get() > 30_000
+        };
+        eventually("the cursor moves", has_moved).await;
+        handle.request_shutdown();
+        run.await.unwrap().unwrap();
+        maintain(&db.pool).await;
+    }
+    assert!(log.ends(Position::Earliest).await.unwrap()[0].get() >= 2_011);
+    assert_eq!((discards.load(SeqCst), quiet.load(SeqCst)), (0, 1));
 }
 
 #[tokio::test]

@@ -207,22 +207,21 @@ impl ConsumerBuilder {
     /// An abort, a stack overflow or running out of memory cannot be caught. Under any policy
     /// except [`Policy::Stop`], the consumer finds the responsible record across restarts:
     ///
-    /// 1. After an unclean shutdown, it durably marks records before it runs them.
+    /// 1. After two unclean shutdowns within an hour (kills, or dropped futures), it durably marks
+    ///    the records that were unfinished at both before it runs them, and reports
+    ///    [`Warning::CrashLoop`].
     /// 2. After another crash, it runs the marked records one at a time, so that each further crash
     ///    is attributed to one record. A record that completes is cleared.
     /// 3. When a record has caused as many crashes as it has [attempts](Self::retry) (at least
-    ///    two), the policy applies without running it again. The first crash is not counted,
+    ///    two), the policy applies without running it again. The first two crashes are not counted,
     ///    because nothing was marked. [`Retry::unlimited`] and [`Retry::for_up_to`] count as 8
     ///    attempts.
     ///
-    /// Without crashes, this costs one commit per claim. After an unclean shutdown (a kill, or a
-    /// dropped future), the partition runs at most 64 records at a time, one per turn, with a
-    /// commit before each set. This lasts for one [`budget`](Self::budget) of records, or until the
-    /// backlog at the restart is finished.
+    /// This costs one commit per claim, and no more after a single unclean shutdown. Marked records
+    /// start up to 64 per commit, one per turn, for at most one [`budget`](Self::budget) of records.
     ///
-    /// A suspect that runs for more than ten seconds is no longer isolated, so other records may
-    /// share the blame for a crash. A kill from outside cannot be distinguished from a crash that a
-    /// record caused.
+    /// No turn waits for a slow suspect for long, so other slow records may share the blame for a
+    /// crash. A kill from outside cannot be distinguished from a crash that a record caused.
     ///
     /// Crashes during a redrive are counted for the partition. If no dead letter is finished in as
     /// many restarts as a record has attempts, the redrives of that partition end. Their groups
@@ -472,7 +471,8 @@ impl ConsumerBuilder {
     ///
     /// - Plain dead letters stay under their old keys, and are redriven with the new ones.
     /// - The cursors of isolated groups are discarded with `Warning::IsolationDiscarded`. Records
-    ///   from the lowest cursor on repeat, in order.
+    ///   from the lowest cursor on repeat, in order. If that cursor is from before a resize, or the consumer is
+    ///   [`exactly_once`](Self::exactly_once), it stops with [`Mismatch`](crate::ErrorKind::Mismatch) instead.
     /// - Finished records stay finished, so one may follow an unfinished record of its new group.
     ///   To avoid that, let the old extractor reach the end of the log first.
     ///
@@ -484,6 +484,18 @@ impl ConsumerBuilder {
         extract: impl Fn(&Record) -> Option<GroupKey> + Send + Sync + 'static,
     ) -> Self {
         self.options.extractor = Some(KeyExtractor::new(name.into(), Arc::new(extract)));
+        self
+    }
+
+    /// Declares that the [`ordering_key`](Self::ordering_key) and [`tenant`](Self::tenant) functions get a new name
+    /// whenever their results change. Set it if the source log is compacted.
+    ///
+    /// A member that takes over the cursors of isolated keys or tenants compares a checksum of their backlog's keys, to
+    /// notice a function that has changed under its name. If the log has removed records of that backlog, the checksum
+    /// differs too, and by default the cursors are [discarded](crate::Warning::IsolationDiscarded). With this setting,
+    /// the member then continues from them. **If the function has changed after all, it can skip records.**
+    pub const fn trust_function_names(mut self) -> Self {
+        self.options.trusts_names = true;
         self
     }
 
@@ -591,8 +603,8 @@ impl ConsumerBuilder {
     /// [`oldest_age`](crate::PartitionStatus::oldest_age) counts from the time at which a record is due.
     ///
     /// # Ordering
-    /// The order does not change. If a log time is more than ten seconds in the future, as a Kafka producer can set
-    /// it, only the record's group waits for it, and the partition is reported as stalled.
+    /// The order does not change. A log time more than ten seconds in the future is taken to be wrong. That record is
+    /// due `delay` after this member first finds it in the log, and only its group waits for it.
     pub const fn delay_by(mut self, delay: Duration) -> Self {
         self.options.delay = if delay.is_zero() { None } else { Some(delay) };
         self
@@ -719,7 +731,9 @@ impl ConsumerBuilder {
     }
 
     /// Stops the consumer when it has finished, in the partitions that it owns, all records that
-    /// were readable at its start. Partitions that are added later count as empty.
+    /// were readable at its start. Partitions that are added later count as empty. Until then it
+    /// also handles newer records; [postpone](crate::Failure::postpone) those to leave them to the
+    /// next run.
     ///
     /// After a [resize](crate::Log::resize), it does not wait for a group whose earlier records are parked or
     /// blocked, or are in another member's partition that makes no progress for 30 s. It reports

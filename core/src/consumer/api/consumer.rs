@@ -9,6 +9,7 @@ use std::thread;
 
 use super::handle::Handle;
 use super::stream::Deliveries;
+use super::workers::SpawnedWorkers;
 use crate::consumer::driver::Driver;
 use crate::consumer::engine::{CloseOnDrop, Engine};
 use crate::consumer::report::Summary;
@@ -16,7 +17,7 @@ use crate::consumer::worker::Worker;
 use crate::executor::Turn;
 use crate::failure::BoxError;
 use crate::membership::{Membership, Subscription};
-use crate::runtime::block_on;
+use crate::runtime::{Bare, block_on};
 use crate::{Error, ErrorKind};
 
 /// One member of a subscription, ready to run. Built by
@@ -37,6 +38,13 @@ use crate::{Error, ErrorKind};
 /// # Durability
 /// Delivery is at least once. A record does not run again once its progress is committed. After a
 /// crash, records without committed progress run again.
+///
+/// # After it stops
+/// Once a `run` method has returned, or a stream has ended, the consumer has dropped its logs, its
+/// store and its handler, so a file log can be opened again. Only a turn that is
+/// [still open](Summary::turns_open), or a call of a [`Handle`] that is in progress, holds them for
+/// longer. If the future or the stream is dropped instead, spawned tasks hold them until their next
+/// poll.
 ///
 /// # Metrics
 /// With the `metrics` feature, a consumer publishes every 2 s, and when it stops; `docs/metrics.md`
@@ -120,22 +128,25 @@ impl Consumer {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<BoxError> + Send + 'static,
     {
-        let engine = Arc::clone(&self.guard.0);
-        if engine.options().runtime.is_none() {
+        if self.guard.0.options().runtime.is_none() {
             return self.run_local(handler).await;
         }
-        let (_guard, driver) = self.into_parts();
+        let _running = self.guard.0.completion.begin_run();
+        let (guard, driver) = self.into_parts();
+        let engine = &guard.0;
         let concurrency = engine.options().concurrency;
         let workers = engine.options().workers.unwrap_or_else(cores).min(concurrency);
         engine.set_workers(workers);
-        let handler = Arc::new(handler);
+        let (handler, spawned) = (Arc::new(handler), SpawnedWorkers::new());
         for index in 0..workers {
             let handler = Arc::clone(&handler);
             let worker =
-                Worker::new(Arc::clone(&engine), index, move |turn| handler(turn), usize::MAX);
-            engine.runtime.spawn(Box::pin(worker));
+                Worker::new(Arc::clone(engine), index, move |turn| handler(turn), usize::MAX);
+            engine.runtime.spawn(Box::pin(spawned.add(worker)));
         }
-        driver.run().await
+        let outcome = driver.run().await;
+        spawned.wait(engine, &*engine.runtime).await;
+        outcome
     }
 
     /// Like [`run`](Self::run), but the handler may borrow and need not be `Send`. Everything runs
@@ -167,6 +178,7 @@ impl Consumer {
         F: Future<Output = Result<(), E>>,
         E: Into<BoxError>,
     {
+        let _running = self.guard.0.completion.begin_run();
         let (guard, driver) = self.into_parts();
         let engine = Arc::clone(&guard.0);
         engine.set_workers(1);
@@ -208,6 +220,7 @@ impl Consumer {
         H: Fn(Turn) -> Result<(), E> + Send + Sync + 'static,
         E: Into<BoxError> + Send + 'static,
     {
+        let _running = self.guard.0.completion.begin_run();
         let (guard, driver) = self.into_parts();
         let engine = &guard.0;
         if threads == 0 {
@@ -216,23 +229,26 @@ impl Consumer {
         }
         engine.set_workers(threads);
         engine.set_concurrency(threads);
-        let handler = Arc::new(handler);
-        for index in 0..threads {
+        let (handler, spawned) = (Arc::new(handler), SpawnedWorkers::new());
+        let started = (0..threads).try_for_each(|index| {
             let handler = Arc::clone(&handler);
             let worker =
                 Worker::new(Arc::clone(engine), index, move |turn| ready(handler(turn)), 1);
-            let spawned = thread::Builder::new()
-                .name(format!("procession-turns-{index}"))
-                .spawn(move || block_on(worker));
-            if let Err(cause) = spawned {
+            let worker = spawned.add(worker);
+            let thread = thread::Builder::new().name(format!("procession-turns-{index}"));
+            thread.spawn(move || block_on(worker)).map(drop).map_err(|cause| {
                 let hint = format!("cannot start thread {} of {threads}", index + 1);
-                let error =
-                    engine.config.error(ErrorKind::Unavailable).with_hint(hint).caused_by(cause);
-                tracing::error!(subscription = &*engine.config.subscription, "{error:?}");
-                return Err(error);
-            }
-        }
-        driver.run().await
+                engine.config.error(ErrorKind::Unavailable).with_hint(hint).caused_by(cause)
+            })
+        });
+        let outcome = match started {
+            Ok(()) => driver.run().await,
+            // Dropping the worker has failed the engine with an error that does not name the cause.
+            Err(error) => engine.close(Err(error.clone())).map_err(|_| error),
+        };
+        // The threads do not follow a simulated clock.
+        spawned.wait(engine, &Bare).await;
+        outcome
     }
 
     /// Returns the turns as a stream, for the caller's own loop. See [`Deliveries`].

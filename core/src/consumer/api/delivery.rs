@@ -130,6 +130,10 @@ impl Delivery {
         self.end(ended)
     }
 
+    pub(super) const fn engine(&self) -> &Arc<Engine> {
+        &self.engine
+    }
+
     /// Stops watching for the turn timeout.
     pub(super) fn unwatch(&mut self) {
         if let Some(since) = self.since.take() {

@@ -91,7 +91,7 @@ impl Handle {
     pub fn shutdown(&self) -> impl Future<Output = usize> + Send + use<> {
         self.request_shutdown();
         let completion = Arc::clone(&self.completion);
-        async move { completion.wait().await.turns_open }
+        async move { completion.wait_for_return().await.turns_open }
     }
 
     /// Retries a group that is [blocked](crate::Policy::Block) by a failed record, or by a record

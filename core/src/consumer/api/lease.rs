@@ -19,11 +19,11 @@ use crate::types::AbsentKey;
 
 /// Tells a consumer which workers run its turns, for its status and its warnings. It is for implementing a lease
 /// server, such as `procession::leases::LeaseServer`; applications do not need it.
-pub struct WorkerRegistry(Arc<Engine>);
+pub struct WorkerRegistry(Handle);
 
 /// A worker in a [`WorkerRegistry`]. Dropping it removes the worker.
 pub struct RegisteredWorker {
-    engine: Arc<Engine>,
+    consumer: Handle,
     id: NonZeroU64,
     name: Arc<str>,
 }
@@ -67,21 +67,26 @@ impl WorkerRegistry {
     /// From now on the consumer is not ready while it has no worker.
     #[must_use]
     pub fn new(deliveries: &Deliveries) -> Self {
-        let engine = Arc::clone(deliveries.engine());
-        engine.locked(|state| state.leases().enable());
-        Self(engine)
+        let consumer = deliveries.handle();
+        if let Some(engine) = consumer.engine() {
+            engine.locked(|state| state.leases().enable());
+        }
+        Self(consumer)
     }
 
     /// Adds a worker.
     #[must_use]
     pub fn register(&self, name: &str) -> RegisteredWorker {
-        let id = self.0.locked(|state| state.leases().add_worker(name.to_owned()));
-        RegisteredWorker { engine: Arc::clone(&self.0), id, name: name.into() }
+        // A consumer that is gone has no deliveries, so the id is never used.
+        let id = self.0.engine().map_or(NonZeroU64::MAX, |engine| {
+            engine.locked(|state| state.leases().add_worker(name.to_owned()))
+        });
+        RegisteredWorker { consumer: self.0.clone(), id, name: name.into() }
     }
 
     /// Returns a delivery for which there is no worker after all. This is not an attempt.
     pub fn release(&self, delivery: Delivery) {
-        let ended = Ended::cancelled(delivery.id(), self.0.runtime.now());
+        let ended = Ended::cancelled(delivery.id(), delivery.engine().runtime.now());
         // An error means that the records run again anyway.
         let _ = delivery.end(ended);
     }
@@ -89,18 +94,20 @@ impl WorkerRegistry {
     /// Whether a delivery that still waits for a worker must be released; see [`Lease::is_cancelled`].
     #[must_use]
     pub fn is_cancelled(&self, delivery: &Delivery) -> bool {
-        self.0.is_cancelled(delivery.claim())
+        delivery.engine().is_cancelled(delivery.claim())
     }
 
     /// Reports [`Warning::NoWorkers`].
     pub fn warn_no_workers(&self) {
-        self.0.warn(&Warning::NoWorkers);
+        if let Some(engine) = self.0.engine() {
+            engine.warn(&Warning::NoWorkers);
+        }
     }
 
     /// The consumer's [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), which the server must apply.
     #[must_use]
     pub fn turn_timeout(&self) -> Option<Duration> {
-        self.0.options().turn_timeout
+        self.0.engine()?.options().turn_timeout
     }
 }
 
@@ -110,7 +117,7 @@ impl RegisteredWorker {
     pub fn lease(&self, mut delivery: Delivery) -> (Lease, Turn) {
         // The server applies the turn timeout.
         delivery.unwatch();
-        let (engine, mut turn) = (Arc::clone(&self.engine), delivery.turn().clone());
+        let (engine, mut turn) = (Arc::clone(delivery.engine()), delivery.turn().clone());
         let (now, options) = (engine.runtime.now(), engine.options());
         let serial = engine.locked(|state| state.leases().grant(self.id, &turn, now));
         let is_ordered = match options.order {
@@ -185,7 +192,9 @@ impl Handle {
 
 impl Drop for RegisteredWorker {
     fn drop(&mut self) {
-        self.engine.locked(|state| state.leases().remove_worker(self.id));
+        if let Some(engine) = self.consumer.engine() {
+            engine.locked(|state| state.leases().remove_worker(self.id));
+        }
     }
 }
 
@@ -197,7 +206,7 @@ impl Drop for Entry {
 
 impl fmt::Debug for WorkerRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WorkerRegistry").field(&self.0.config.subscription).finish()
+        f.debug_tuple("WorkerRegistry").field(&self.0.subscription()).finish()
     }
 }
 

@@ -13,6 +13,7 @@ mod service;
 mod status;
 mod stream;
 mod tenants;
+mod workers;
 
 pub use builder::ConsumerBuilder;
 #[cfg(feature = "serde")]

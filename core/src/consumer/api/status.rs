@@ -84,6 +84,18 @@ impl Handle {
         explain_group(&engine, &key.into()).await
     }
 
+    /// The ids of the logs that it consumes, with their [former ids](crate::Log::former_uuid). Empty after it has
+    /// stopped. It exists for the admin routes, and is not stable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_uuids(&self) -> Vec<crate::LogUuid> {
+        let logs = self.engine().map(|engine| engine.logs()).unwrap_or_default();
+        logs.iter()
+            .flat_map(|(_, log)| [Some(log.info().uuid), log.former_uuid()])
+            .flatten()
+            .collect()
+    }
+
     /// The dead-letter and park logs of this consumer's policies. Empty after it has stopped.
     #[must_use]
     pub fn letters(&self) -> Vec<Letters> {

@@ -4,8 +4,10 @@ use std::fmt;
 use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::future::select;
 use futures::stream::{FusedStream, Stream};
 
@@ -87,8 +89,10 @@ use crate::{Error, ErrorKind};
 /// records run again. To stop cleanly, call [`Handle::shutdown`] and poll until `None`.
 #[must_use = "streams do nothing unless polled"]
 pub struct Deliveries {
-    guard: CloseOnDrop,
+    /// `None` once the consumer has stopped, so that the stream does not keep the logs open.
+    guard: Option<CloseOnDrop>,
     work: DriverTask,
+    handle: Handle,
     /// Empty but for a moment: kept for its allocation.
     next: Vec<Turn>,
     over: bool,
@@ -103,98 +107,107 @@ enum DriverTask {
     Idle(Option<Driver>),
     /// This stream, whenever the loop was woken and not at every poll.
     Inline(FutureSlab<BoxFuture<'static, Result<Summary, Error>>, ()>),
-    /// A task of the runtime.
-    Task,
+    /// A task of the runtime. Nothing is sent: it drops the sender after the engine.
+    Task(oneshot::Receiver<()>),
+    /// The consumer has stopped with this result.
+    Ended(Result<Summary, Error>),
 }
 
 impl Deliveries {
     pub(crate) fn new(guard: CloseOnDrop, driver: Driver) -> Self {
         guard.0.set_workers(1);
-        Self { guard, work: DriverTask::Idle(Some(driver)), next: Vec::new(), over: false }
+        let (handle, work) = (Handle::new(&guard.0), DriverTask::Idle(Some(driver)));
+        Self { guard: Some(guard), work, handle, next: Vec::new(), over: false }
     }
 
     /// Returns a handle to inspect or shut down the consumer from any thread.
     #[must_use]
     pub fn handle(&self) -> Handle {
-        Handle::new(&self.guard.0)
+        self.handle.clone()
     }
 
     /// Does the [background work](Self#background-work) without taking a turn, for a caller that has no room for
     /// one. Ready with the consumer's result once it has stopped.
     pub fn poll_stopped(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
-        self.guard.0.set_waker(0, cx.waker());
-        self.poll_driver(cx)
+        if let Some(CloseOnDrop(engine)) = &self.guard {
+            engine.set_waker(0, cx.waker());
+            if let Err(panic) = self.work.poll(engine, cx) {
+                // The stream is over, and the panic comes out of its poll as it would out of a run.
+                self.over = true;
+                let hint = format!("the consumer panicked: {}", panic_message(&*panic));
+                // The error is logged; the caller gets the panic.
+                let _ = engine.close(Err(engine.config.error(ErrorKind::Unknown).with_hint(hint)));
+                resume_unwind(panic)
+            }
+            // Closing the engine wakes this stream.
+            let Some(outcome) = engine.outcome() else { return Poll::Pending };
+            if let DriverTask::Task(ended) = &mut self.work {
+                let _ = ready!(ended.poll_unpin(&mut Context::from_waker(cx.waker())));
+            }
+            (self.work, self.guard) = (DriverTask::Ended(outcome), None);
+        }
+        match &self.work {
+            DriverTask::Ended(outcome) => Poll::Ready(outcome.clone()),
+            _ => Poll::Pending,
+        }
     }
 
-    pub(super) const fn engine(&self) -> &Arc<Engine> {
-        &self.guard.0
+    /// The next delivery. If there is none, the stream is woken when that changes.
+    #[inline]
+    fn deliver(&mut self) -> Option<Delivery> {
+        let CloseOnDrop(engine) = self.guard.as_ref()?;
+        engine.deliver(&mut self.next);
+        Some(Delivery::new(self.next.pop()?, Arc::clone(engine)))
+    }
+}
+
+impl DriverTask {
+    /// Starts the driver, and polls it unless it has a task. Fails if it has panicked.
+    fn poll(&mut self, engine: &Arc<Engine>, cx: &Context<'_>) -> Result<(), Panic> {
+        self.begin(engine)?;
+        let Self::Inline(slab) = self else { return Ok(()) };
+        slab.register(cx.waker());
+        // Further self-wakes wait for the next poll.
+        for _ in 0..POLLS_MAX {
+            match slab.poll_woken() {
+                None => break,
+                Some(Some(((), Err(panic)))) => return Err(panic),
+                Some(_) => {}
+            }
+        }
+        Ok(())
     }
 
-    fn begin(&mut self) {
-        let DriverTask::Idle(driver) = &mut self.work else { return };
-        let Some(driver) = driver.take() else { return };
-        let engine = Arc::clone(&self.guard.0);
+    fn begin(&mut self, engine: &Arc<Engine>) -> Result<(), Panic> {
+        let Self::Idle(driver) = self else { return Ok(()) };
+        let Some(driver) = driver.take() else { return Ok(()) };
         let task: BoxFuture<'static, Result<Summary, Error>> = Box::pin(driver.run());
         if engine.options().runtime.is_none() {
             let mut slab = FutureSlab::new(1);
             let ended = slab.start(task, ());
-            self.work = DriverTask::Inline(slab);
-            if let Some(((), Err(panic))) = ended {
-                self.propagate(panic);
-            }
-            return;
+            *self = Self::Inline(slab);
+            return ended.map_or(Ok(()), |((), output)| output.map(drop));
         }
-        self.work = DriverTask::Task;
-        let runtime = Arc::clone(&engine.runtime);
+        let (alive, ended) = oneshot::channel();
+        *self = Self::Task(ended);
         // Created outside the task, because a runtime that has shut down drops it without a poll.
-        let ends = CloseWithTask(engine);
-        runtime.spawn(Box::pin(async move {
+        let ends = CloseWithTask(Arc::clone(engine));
+        let task = async move {
             let closed = Box::pin(ends.0.completion.wait());
             // Dropping the stream closes the engine, which ends the driver.
             select(task, closed).await;
-        }));
+        };
+        engine.runtime.spawn(Box::pin(task.map(move |()| drop(alive))));
+        Ok(())
     }
 
-    /// Drives the driver; ready when the run is over.
-    fn poll_driver(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
-        self.begin();
-        match &mut self.work {
-            DriverTask::Idle(_) => {}
-            DriverTask::Inline(slab) => {
-                slab.register(cx.waker());
-                // Further self-wakes wait for the next poll.
-                for _ in 0..POLLS_MAX {
-                    match slab.poll_woken() {
-                        None => break,
-                        Some(Some(((), Err(panic)))) => self.propagate(panic),
-                        Some(_) => {}
-                    }
-                }
-            }
-            // Closing the engine wakes this stream.
-            DriverTask::Task => {}
+    /// Whether the driver has started and needs no poll from the stream.
+    fn is_waiting(&self) -> bool {
+        match self {
+            Self::Idle(_) | Self::Ended(_) => false,
+            Self::Inline(slab) => !slab.is_woken(0),
+            Self::Task(_) => true,
         }
-        self.guard.0.outcome().map_or(Poll::Pending, Poll::Ready)
-    }
-
-    /// Whether the driver has started and needs no poll from this stream.
-    fn is_driver_waiting(&self) -> bool {
-        match &self.work {
-            DriverTask::Idle(_) => false,
-            DriverTask::Inline(slab) => !slab.is_woken(0),
-            DriverTask::Task => true,
-        }
-    }
-
-    /// The driver has panicked: the stream is over, and the panic comes out of its poll as it
-    /// would out of a run.
-    fn propagate(&mut self, panic: Panic) -> ! {
-        self.over = true;
-        let engine = &self.guard.0;
-        let hint = format!("the consumer panicked: {}", panic_message(&*panic));
-        // The error is logged; the caller gets the panic.
-        let _ = engine.close(Err(engine.config.error(ErrorKind::Unknown).with_hint(hint)));
-        resume_unwind(panic)
     }
 }
 
@@ -207,18 +220,16 @@ impl Stream for Deliveries {
             return Poll::Ready(None);
         }
         // A poll that yields a delivery needs no wake-up, so wakers are registered only after this attempt.
-        if !(this.is_driver_waiting() && this.guard.0.deliver(&mut this.next)) {
-            if let Poll::Ready(outcome) = this.poll_stopped(cx) {
-                this.over = true;
-                return Poll::Ready(outcome.err().map(Err));
-            }
-            this.guard.0.deliver(&mut this.next);
+        if this.work.is_waiting()
+            && let Some(delivery) = this.deliver()
+        {
+            return Poll::Ready(Some(Ok(delivery)));
         }
-        let engine = &this.guard.0;
-        match this.next.pop() {
-            Some(turn) => Poll::Ready(Some(Ok(Delivery::new(turn, Arc::clone(engine))))),
-            None => Poll::Pending,
+        if let Poll::Ready(outcome) = this.poll_stopped(cx) {
+            this.over = true;
+            return Poll::Ready(outcome.err().map(Err));
         }
+        this.deliver().map_or(Poll::Pending, |delivery| Poll::Ready(Some(Ok(delivery))))
     }
 }
 
@@ -230,8 +241,8 @@ impl FusedStream for Deliveries {
 
 impl fmt::Debug for Deliveries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let subscription = &self.guard.0.config.subscription;
-        f.debug_struct("Deliveries").field("subscription", subscription).finish_non_exhaustive()
+        let subscription = self.handle.subscription();
+        f.debug_struct("Deliveries").field("subscription", &subscription).finish_non_exhaustive()
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// | Closed | Run normally | Count as attempts | Groups with a newly failing record outnumber successful turns by [`min_groups`](Self::min_groups), or a handler returns [`Failure::unavailable`](crate::Failure::unavailable) |
 /// | Open | One probe per [`probe_every`](Self::probe_every), and two more for each success | Do not count | As many turns as the concurrency have succeeded, none is waiting, or successes span 5 seconds |
 ///
-/// Probes prefer records that have not failed, so bad records delay a healthy group by a few probe
-/// intervals and no longer. Only the first failure of a record can open the breaker. A few bad records
+/// Probes prefer the newest records that have not failed, so older bad records delay a healthy group by
+/// a few probe intervals for each partition. Only the first failure of a record can open the breaker. A few bad records
 /// therefore reach the [`Policy`](crate::Policy) as usual; many wait until other records succeed.
 /// Permanent failures and panics neither open the breaker nor are affected by it. Timeouts count as
 /// transient failures. A failure with a [requested delay](crate::Failure::retry_after) opens it only if it is
@@ -19,13 +19,19 @@ use std::time::Duration;
 /// The failures before the breaker opens are attempts. Allow at least two, or return
 /// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
 ///
-/// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules and probes
-/// its groups in rotation. While failing tenants outnumber successful turns by `min_groups`, one failure opens a
-/// tenant's breaker. The consumer's breaker opens only at ten times that number.
+/// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules. It also
+/// opens on weaker evidence:
 ///
-/// While the breaker is open, the consumer still reads up to its budget, commits, hands over partitions
-/// and shuts down. Each member has its own breaker. Its opening is reported as
-/// `Warning::CircuitOpened`, and `park_when_full` parks nothing until it closes.
+/// - If a record would exhaust its retries, and the tenant has had no success since a record began to fail. That
+///   delays the policy until one minute for each failing group has passed since then.
+/// - At one failure, while failing tenants outnumber successful turns by `min_groups`.
+///
+/// The consumer's breaker opens at ten times that number of tenants. The failing tenants then share their probes, and
+/// each gets one within 300 intervals. Tenants that have not failed still run.
+///
+/// While a breaker is open, the consumer still reads, isolates backlogs, commits, hands over partitions
+/// and shuts down. Each member has its own breakers. An opening is reported as
+/// `Warning::CircuitOpened`, and `park_when_full` parks none of the groups that wait for it.
 ///
 /// ```
 /// use procession_core::{CircuitBreaker, ConsumerBuilder};

@@ -84,6 +84,8 @@ pub(crate) struct Options {
     pub(crate) extractor: Option<KeyExtractor>,
     pub(crate) allows_split_groups: bool,
     pub(crate) tenant: Option<TenantRule>,
+    /// See `ConsumerBuilder::trust_function_names`.
+    pub(crate) trusts_names: bool,
     pub(crate) tenant_limits: TenantLimits,
     pub(crate) tenant_overrides: HashMap<GroupKey, TenantLimits>,
     pub(crate) filter: Option<Filter>,
@@ -145,6 +147,7 @@ impl Default for Options {
             extractor: None,
             allows_split_groups: false,
             tenant: None,
+            trusts_names: false,
             tenant_limits: TenantLimits::new(),
             tenant_overrides: HashMap::new(),
             filter: None,

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use super::options::Options;
 use super::policy::Action;
-use crate::dead_letter::ControlRecord;
+use crate::dead_letter::{ControlRecord, Renames};
 use crate::failure::Class;
 use crate::log::Log;
 use crate::types::{
@@ -20,6 +20,8 @@ pub(crate) struct Config {
     pub(crate) options: Options,
     /// The logs of all policies. [`Action::Divert`] holds an index into this list.
     pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
+    /// Applies to what those logs return.
+    pub(crate) renames: Renames,
     /// [`Emitted::log`](crate::Emitted::log) is an index into this list.
     pub(crate) output_logs: Vec<Arc<dyn Log>>,
     pub(crate) output_names: Vec<String>,
@@ -60,7 +62,9 @@ impl Config {
             true => SourceLogs::Changing(RwLock::new(identities)),
             false => SourceLogs::Fixed(identities),
         };
-        let dead_letter_logs = options.policies.logs();
+        let renames = Renames::default();
+        let dead_letter_logs =
+            options.policies.logs().into_iter().map(|log| renames.apply_to(log)).collect();
         let checks_turns = options.checks_keys()
             || options.filter.is_some()
             || options.keeps_newest
@@ -71,6 +75,7 @@ impl Config {
             subscription,
             options,
             dead_letter_logs,
+            renames,
             output_logs,
             output_names,
             checks_turns,

@@ -131,6 +131,12 @@ async fn skip_trimmed(
         let earliest = log.end(claim.partition.partition, Position::Earliest).await?;
         let Some(earliest) = earliest.filter(|earliest| from < *earliest) else { continue };
         trimmed = true;
+        // Retention follows the commits, which pass records that were finished before the isolation.
+        let finished_below = engine.locked(|state| state.assignment().snapshot_offset(claim));
+        if finished_below.is_some_and(|next| earliest <= next) {
+            engine.update(|state, _| state.pass_finished_backlog(claim, earliest));
+            continue;
+        }
         let to = match engine.options().out_of_range {
             // The new owner of the partition may have handled the records.
             _ if engine.is_cancelled(claim) => continue,

@@ -2,6 +2,7 @@
 
 mod cursors;
 mod overflowed;
+mod rewind;
 
 use std::future::ready;
 use std::pin::pin;
@@ -12,6 +13,7 @@ use futures::future::select;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use self::rewind::Cause;
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::growth::KnownPartitions;
 use super::wait::{retry, run_jobs, sleep};
@@ -32,6 +34,7 @@ pub(super) const BATCH_WITHIN: Duration = Duration::from_secs(1);
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
     let (name, logs) = (&engine.config.subscription, &engine.options().guest_of);
     let _guests: Vec<_> = logs.iter().map(|announce| announce(name)).collect();
+    rewind::warn_of_cleanup(engine);
     run_jobs(engine, |jobs, _| {
         let start =
             |partition| claim(Arc::clone(engine), Arc::clone(known), partition).boxed().shared();
@@ -68,6 +71,7 @@ pub(super) async fn claim(
         |position| retry(&engine, wanted, waits, move || log.end(partition.partition, position));
     let (mut floor, mut earliest, mut start) = (Epoch::FIRST, None, None);
     let mut is_outdated = false;
+    config.renames.note_source(log);
     loop {
         if !wanted() {
             // Raising the epoch now would fence the new owner.
@@ -107,6 +111,7 @@ pub(super) async fn claim(
                  subscription with `OffsetStore::forget`"
             )));
         }
+        let had_cursors = progress.isolated().is_some();
         let mut may_be_outdated = !is_outdated
             && config.options.progress_overflow.is_some()
             && progress.overflow().is_some();
@@ -116,7 +121,8 @@ pub(super) async fn claim(
             progress = plain;
         }
         if is_outdated && progress.isolated().is_some() {
-            progress = cursors::discard(&engine, partition, &progress, overflowed::OUTDATED)?;
+            progress =
+                rewind::discard(&engine, partition, &progress, Cause::Outdated, wanted).await?;
         }
         let mut keys;
         (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
@@ -137,12 +143,15 @@ pub(super) async fn claim(
                     (is_outdated, conflict) = (true, Some(epoch));
                 }
                 Indexes::Loaded(indexes) => {
-                    let diverted = indexes.iter().flat_map(|index| &index.uncovered);
+                    let has_foreign =
+                        indexes.iter().any(|it| it.uncovered.iter().any(|it| it.is_foreign));
                     // Such a letter does not imply that the earlier records of a present group are finished.
-                    if diverted.clone().any(|it| it.is_foreign) && progress.isolated().is_some() {
-                        let why = "a consumer with another `ordering_key` has run since";
-                        progress = cursors::discard(&engine, partition, &progress, why)?;
+                    if has_foreign && progress.isolated().is_some() {
+                        let cause = Cause::ForeignLetters;
+                        progress =
+                            rewind::discard(&engine, partition, &progress, cause, wanted).await?;
                     }
+                    let diverted = indexes.iter().flat_map(|index| &index.uncovered);
                     let records = diverted.map(|it| (it.stored.offset, it.stored.key()));
                     progress = progress.and_records(records, config.options.tenant.as_ref());
                     if let Some(known) = keys.as_ref().filter(|it| it.end() < progress.end()) {
@@ -156,9 +165,11 @@ pub(super) async fn claim(
             }
         }
         let Some(used) = conflict else {
+            known.refresh_outputs(&engine, partition).await?;
             let crashed = config.options.guards()
                 && Marks::from_bytes(&progress.marks).is_ok_and(|marks| marks.open);
             let end = if crashed { offset_at(Position::End).await? } else { None };
+            let is_rewound = had_cursors && progress.left_by_seek().is_some();
             // Their dead letters are retired, and nothing before them is unfinished.
             let skipped = progress.skipped().split_off(&progress.next);
             let progress = progress
@@ -166,6 +177,9 @@ pub(super) async fn claim(
                 .with_copied(false)
                 .with_left_by_seek(None)
                 .with_committer(None);
+            if is_rewound {
+                rewind::commit(&engine, claim, &key, &progress, wanted).await?;
+            }
             return Ok(Accepted { claim, key, progress, end, keys, asked });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";

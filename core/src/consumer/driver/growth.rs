@@ -2,21 +2,34 @@
 //!
 //! A subscription has progress in every partition that it has seen, in whichever store. So the first claim of a higher
 //! partition reveals growth, also after a restart, and reveals it only once.
+//!
+//! Such a log also stores a record wherever its sender says, so a claim brings the counts of the outputs up to date.
 
 use std::collections::HashMap;
 
+use futures::FutureExt;
+use futures::future::try_join_all;
+
 use super::wait::retry;
+use crate::Error;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::log::LogInfo;
+use crate::log::{LogInfo, Position};
 use crate::resize::Growth;
 use crate::store::Key;
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, lock};
 use crate::types::{LogId, LogUuid, PartitionId};
 
-/// The number of partitions that the subscription is known to have seen, by log.
 #[derive(Default)]
-pub(super) struct KnownPartitions(Mutex<HashMap<LogId, (LogUuid, u32)>>);
+pub(super) struct KnownPartitions {
+    /// The number of partitions that the subscription is known to have seen, by log.
+    seen: Mutex<HashMap<LogId, (LogUuid, u32)>>,
+    /// How many refreshes of the outputs were requested, and how many of those are done. One serves all that were
+    /// requested before it began.
+    requested: AtomicU64,
+    refreshed: futures::lock::Mutex<u64>,
+}
 
 impl KnownPartitions {
     /// Call this before joining: the claims of members that start together must not count as an earlier run.
@@ -36,9 +49,37 @@ impl KnownPartitions {
             );
             Vec::new()
         });
-        *lock(&self.0) = (logs.iter().zip(&infos))
+        *lock(&self.seen) = (logs.iter().zip(&infos))
             .map(|((id, _), info)| (*id, (info.uuid, count(info, &keys))))
             .collect();
+    }
+
+    /// Call this after a claim and before its first turn. The previous owner may have known of added partitions, and
+    /// an older count would send a key's later outputs back to its old partition, which no barrier covers.
+    pub(super) async fn refresh_outputs(
+        &self,
+        engine: &Engine,
+        partition: PartitionId,
+    ) -> Result<(), Error> {
+        let logs = engine.config.output_logs.iter();
+        let logs: Vec<_> = logs.filter(|log| log.growth() != Growth::Coordinated).collect();
+        if logs.is_empty() {
+            return Ok(());
+        }
+        let number = self.requested.fetch_add(1, Ordering::SeqCst);
+        let logs = &logs;
+        let refresh = || async move {
+            let mut refreshed = self.refreshed.lock().await;
+            if *refreshed <= number {
+                let requested = self.requested.load(Ordering::SeqCst);
+                try_join_all(logs.iter().map(|log| log.ends(Position::Earliest))).await?;
+                *refreshed = requested;
+            }
+            Ok(())
+        };
+        let wanted = || engine.locked(|state| state.assignment().wants(partition));
+        let waits = |error| Warning::ClaimWaits { partition, error };
+        retry(engine, wanted, waits, || refresh().boxed()).await
     }
 
     /// A partition without progress was claimed.
@@ -49,7 +90,7 @@ impl KnownPartitions {
         // For a log that was added after the start.
         let added = (info.uuid, engine.original_partitions(partition.log));
         let from = {
-            let mut all = lock(&self.0);
+            let mut all = lock(&self.seen);
             let known = all.entry(partition.log).or_insert(added);
             if known.0 != info.uuid {
                 *known = added;

@@ -200,7 +200,9 @@ async fn search(
         // Its record was read during the search.
         return Ok(status);
     }
-    let due_in = |head: &Stored| engine.locked(|state| state.due_in(head.log_time, now.0));
+    let due_in = |head: &Stored| {
+        engine.locked(|state| state.due_in(partition, head.offset, head.log_time, now.0))
+    };
     status.due_in = found.head.as_ref().and_then(due_in);
     let cause = cause.filter(|_| status.due_in.is_none());
     status.state = match &found.head {

@@ -17,8 +17,21 @@ const BYTES_MAX: usize = 4 << 20;
 #[derive(Default)]
 struct Sent {
     stored: Vec<bool>,
-    refused: Option<(usize, Error)>,
+    refused: Vec<(usize, Error)>,
+    /// The last record that was refused in a batch. Those up to it are sent singly even after a refusal, so that one
+    /// repeat of the claim covers them all.
+    last_suspect: Option<usize>,
+    /// The refused records and their successors.
+    withheld: HashSet<usize>,
     failure: Option<Error>,
+}
+
+impl Sent {
+    fn sends(&self, position: usize) -> bool {
+        self.failure.is_none()
+            && (self.refused.is_empty()
+                || Some(position) <= self.last_suspect && !self.withheld.contains(&position))
+    }
 }
 
 /// Removes the snapshots of claims that have records left, which the next commit sends again. Meanwhile `appending` has
@@ -37,16 +50,19 @@ pub(super) async fn send(
         append(engine, log, RECORDS_MAX, unsent, &mut sent).await;
         // A log may refuse a whole batch for one record, so only the refusal of a single record counts.
         append(engine, log, 1, unsent, &mut sent).await;
+        for sent in &mut sent {
+            sent.last_suspect = None;
+        }
     }
     *lock(appending) = None;
     let mut result = Ok(());
     for (&Unsent { claim, .. }, sent) in unsent.iter().zip(sent) {
-        let Sent { stored, refused, failure } = sent;
+        let Sent { stored, refused, failure, .. } = sent;
         if stored.contains(&false) {
             snapshots.retain(|snapshot| snapshot.claim != claim);
         }
-        if let Some((position, cause)) = refused {
-            reclaim(engine, claim, &cause, vec![(position, cause.clone())]);
+        if let Some((_, cause)) = refused.first().cloned() {
+            reclaim(engine, claim, &cause, refused);
         } else {
             let is_stored = |position| stored.get(position) == Some(&true);
             engine.update(|state, effects| state.outputs_stored(claim, is_stored, effects));
@@ -85,13 +101,11 @@ async fn append(
     let round = |claim: usize, position: usize| unsent[claim].rounds[position];
     rest.sort_by_key(|it| round(it.0, it.1));
     while !rest.is_empty() {
-        let continues = |(unsent, sent): (&Unsent, &Sent)| {
-            sent.refused.is_none()
-                && sent.failure.is_none()
-                && engine.locked(|state| state.assignment().owns(unsent.claim))
-        };
-        let continues: Vec<_> = unsent.iter().zip(&*sent).map(continues).collect();
-        rest.retain(|&(claim, _, it)| continues[claim] && !broken.contains(&(claim, it.partition)));
+        let owns = |it: &Unsent| engine.locked(|state| state.assignment().owns(it.claim));
+        let owned: Vec<_> = unsent.iter().map(owns).collect();
+        rest.retain(|&(claim, position, it)| {
+            owned[claim] && sent[claim].sends(position) && !broken.contains(&(claim, it.partition))
+        });
         let mut bytes = 0;
         let fitting = rest.iter().take(records_max).take_while(|&&(claim, position, emitted)| {
             let before = bytes;
@@ -114,9 +128,15 @@ async fn append(
             let (sent, lane) = (&mut sent[claim], (claim, emitted.partition));
             match outcome {
                 Outcome::Stored(_) => sent.stored[position] = !broken.contains(&lane),
+                Outcome::Refused(_, error) if is_about_the_record(&error) && count == 1 => {
+                    let claim = unsent[claim].claim;
+                    sent.withheld.insert(position);
+                    sent.withheld.extend(engine.locked(|it| it.output_successors(claim, position)));
+                    sent.refused.push((position, error));
+                }
                 Outcome::Refused(_, error) if is_about_the_record(&error) => {
                     broken.insert(lane);
-                    sent.refused = (count == 1).then_some((position, error));
+                    sent.last_suspect = sent.last_suspect.max(Some(position));
                 }
                 Outcome::Refused(_, error) | Outcome::Unknown(error) => {
                     broken.insert(lane);

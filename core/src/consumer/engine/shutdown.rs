@@ -10,6 +10,7 @@ use crate::consumer::attempt::error_chain;
 use crate::consumer::report::Summary;
 use crate::consumer::state::Effects;
 use crate::signal::{Seen, Signal};
+use crate::sync::atomic::AtomicBool;
 use crate::sync::{Mutex, lock};
 
 /// The final counters, for handles that outlive the engine.
@@ -17,8 +18,13 @@ use crate::sync::{Mutex, lock};
 pub(crate) struct Completion {
     summary: Mutex<Option<Summary>>,
     error: Mutex<Option<String>>,
+    /// A `run` method has begun, and has not yet dropped what it holds.
+    is_in_run: AtomicBool,
     signal: Signal,
 }
+
+/// Exists for as long as a `run` method holds the engine.
+struct InRun(Arc<Completion>);
 
 /// Closes the engine when the consumer is dropped, so that workers drop their turns.
 pub(crate) struct CloseOnDrop(pub(crate) Arc<Engine>);
@@ -117,6 +123,28 @@ impl Completion {
             }
             self.signal.changed(&mut seen).await;
         }
+    }
+
+    /// Returns a guard, which the caller must drop after the engine.
+    pub(crate) fn begin_run(self: &Arc<Self>) -> impl Sized + use<> {
+        self.is_in_run.store(true, Ordering::SeqCst);
+        InRun(Arc::clone(self))
+    }
+
+    /// Resolves when the engine is closed, and its `run` method has returned.
+    pub(crate) async fn wait_for_return(&self) -> Summary {
+        let (summary, mut seen) = (self.wait().await, Seen::default());
+        while self.is_in_run.load(Ordering::SeqCst) {
+            self.signal.changed(&mut seen).await;
+        }
+        summary
+    }
+}
+
+impl Drop for InRun {
+    fn drop(&mut self) {
+        self.0.is_in_run.store(false, Ordering::SeqCst);
+        self.0.signal.notify();
     }
 }
 

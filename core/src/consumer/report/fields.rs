@@ -74,11 +74,14 @@ impl<'a> WarningFields<'a> {
             Warning::PartitionsUnread { .. } => plain("partitions_unread"),
             Warning::NothingAssigned => plain("nothing_assigned"),
             Warning::CommitFailed { .. } => plain("commit_failed"),
+            Warning::CrashLoop { .. } => plain("crash_loop"),
             Warning::OutputsDiscarded { .. } => plain("outputs_discarded"),
             Warning::ProgressFull { .. } => plain("progress_full"),
             Warning::HeldBack { .. } => plain("held_back"),
             Warning::LettersRefused { .. } => plain("letters_refused"),
             Warning::DeadLetterRetention { .. } => plain("dead_letter_retention"),
+            Warning::SourceCompacted { .. } => plain("source_compacted"),
+            Warning::OverflowRetention { .. } => plain("overflow_retention"),
             Warning::DeadLettersLost { .. } => plain("dead_letters_lost"),
         }
     }

@@ -96,7 +96,8 @@ pub enum Warning {
         /// How many of its groups wait at the barrier of a [resize](crate::Log::resize).
         at_barrier: usize,
     },
-    /// The committed cursors of isolated groups cannot be used, so finished records are delivered again.
+    /// The committed cursors of isolated groups cannot be used, so finished records are delivered again. If they are
+    /// from before a resize, the consumer stops with [`Mismatch`](crate::ErrorKind::Mismatch) instead.
     #[non_exhaustive]
     IsolationDiscarded {
         /// The partition.
@@ -105,6 +106,15 @@ pub enum Warning {
         next: Offset,
         /// The reason.
         why: &'static str,
+    },
+    /// A partition has had a second unclean stop within an hour, before the records of the first were finished. One
+    /// of them may crash the process, so each is committed as running before it starts, which is slower.
+    #[non_exhaustive]
+    CrashLoop {
+        /// The partition.
+        partition: PartitionId,
+        /// The records from this offset on run as usual.
+        below: Offset,
     },
     /// A log has refused an [output](crate::Turn::emit), or the outcome of a transaction is unknown. The consumer has
     /// dropped the partition's unsent outputs, and its uncommitted records run again.
@@ -458,6 +468,25 @@ pub enum Warning {
         /// The tenant.
         tenant: GroupKey,
     },
+    /// A source log is compacted, which can make the cursors of isolated keys and tenants unusable; see
+    /// [`trust_function_names`](crate::ConsumerBuilder::trust_function_names). Reported at start.
+    #[non_exhaustive]
+    SourceCompacted {
+        /// The name of the log.
+        log: String,
+    },
+    /// The [overflow log](crate::ConsumerBuilder::progress_overflow) of an `exactly_once` consumer has limited retention.
+    /// If it deletes progress while the subscription is stopped, only a seek that repeats outputs lets it continue.
+    /// Reported at start.
+    #[non_exhaustive]
+    OverflowRetention {
+        /// The name of the log.
+        log: String,
+        /// Its time limit.
+        retain_for: Option<Duration>,
+        /// Its size limit.
+        retain_bytes: Option<u64>,
+    },
 }
 
 impl Warning {
@@ -478,6 +507,7 @@ impl Warning {
             | Self::TenantRejoined { partition, .. }
             | Self::IsolationFull { partition, .. }
             | Self::IsolationDiscarded { partition, .. }
+            | Self::CrashLoop { partition, .. }
             | Self::OutputsDiscarded { partition, .. }
             | Self::RetentionNear { partition, .. }
             | Self::ProgressFull { partition, .. }
@@ -496,6 +526,8 @@ impl Warning {
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::DeadLetterRetention { .. }
+            | Self::SourceCompacted { .. }
+            | Self::OverflowRetention { .. }
             | Self::GroupDominates { .. }
             | Self::CommitFailed { .. }
             | Self::StartWaits { .. }
@@ -510,6 +542,12 @@ impl Warning {
             | Self::LettersRefused { .. } => None,
         }
     }
+}
+
+fn describe_limits(retain_for: Option<Duration>, retain_bytes: Option<u64>) -> String {
+    let time = retain_for.map(|time| format!("{time:?}"));
+    let size = retain_bytes.map(|bytes| format!("{bytes} bytes"));
+    time.into_iter().chain(size).collect::<Vec<_>>().join(", ")
 }
 
 impl fmt::Display for Warning {
@@ -638,6 +676,11 @@ impl fmt::Display for Warning {
                 "partition {partition}: delivering every record from offset {next} again: the cursors of \
                  isolated keys cannot be used, because {why}"
             ),
+            Self::CrashLoop { partition, below } => write!(
+                f,
+                "partition {partition}: repeated unclean stops; records below offset {below} run more slowly, to find \
+                 one that crashes the process"
+            ),
             Self::OutputsDiscarded { partition, error } => write!(
                 f,
                 "partition {partition}: dropping its unsent outputs, and running its uncommitted records again: {error}"
@@ -699,15 +742,26 @@ impl fmt::Display for Warning {
                  wait: {error}"
             ),
             Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
-                let time = retain_for.map(|time| format!("{time:?}"));
-                let size = retain_bytes.map(|bytes| format!("{bytes} bytes"));
-                let limits = time.into_iter().chain(size).collect::<Vec<_>>().join(", ");
+                let limits = describe_limits(*retain_for, *retain_bytes);
                 write!(
                     f,
                     "dead-letter log \"{log}\" has limited retention ({limits}) and can delete records before \
                      they are redriven; remove the limit (on Kafka: retention.ms=-1, retention.bytes=-1)"
                 )
             }
+            Self::SourceCompacted { log } => write!(
+                f,
+                "log \"{log}\" is compacted, and a restart cannot tell removed records from a changed `tenant` or \
+                 `ordering_key` function: it may repeat records, or stop under `exactly_once`; set \
+                 `trust_function_names`, and rename the function whenever it changes"
+            ),
+            Self::OverflowRetention { log, retain_for, retain_bytes } => write!(
+                f,
+                "overflow log \"{log}\" has limited retention ({}): if it deletes progress while the subscription \
+                 is stopped, `exactly_once` cannot continue without repeating outputs; make the limit exceed any \
+                 downtime, or remove it (on Kafka: retention.ms=-1, retention.bytes=-1)",
+                describe_limits(*retain_for, *retain_bytes)
+            ),
             Self::DeadLettersLost { partition, log } => write!(
                 f,
                 "partition {partition}: dead letters were deleted from log \"{log}\" before they were \

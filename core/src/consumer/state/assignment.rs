@@ -36,6 +36,8 @@ struct Owned {
     cancelled: bool,
     /// Every record below this offset was given to the executor.
     admitted: Offset,
+    /// When that offset last advanced.
+    admitted_at: Instant,
     /// The committed offset, and the time of that commit or of the claim.
     committed: (Offset, Instant),
     /// The offset of the last snapshot, which the store may have before it acknowledges the commit.
@@ -179,6 +181,7 @@ impl<F: Clone> Assignment<F> {
             draining,
             cancelled,
             admitted: next,
+            admitted_at: now,
             committed: (next, now),
             snapshot_offset: next,
             rekeyed: Rekeyed::default(),
@@ -223,9 +226,11 @@ impl<F: Clone> Assignment<F> {
     }
 
     /// Records below `next` have arrived. Returns false if the claim is stale or draining.
-    pub(super) fn admit(&mut self, claim: Claim, next: Offset) -> bool {
+    pub(super) fn admit(&mut self, claim: Claim, next: Offset, now: Instant) -> bool {
         let Some(owned) = self.get_mut(claim).filter(|owned| !owned.draining) else { return false };
-        owned.admitted = owned.admitted.max(next);
+        if next > owned.admitted {
+            (owned.admitted, owned.admitted_at) = (next, now);
+        }
         true
     }
 
@@ -254,6 +259,11 @@ impl<F: Clone> Assignment<F> {
 
     pub(crate) fn admitted(&self, partition: PartitionId) -> Option<Offset> {
         self.owned.get(&partition).map(|owned| owned.admitted)
+    }
+
+    /// When the partition last delivered new records, or was claimed.
+    pub(super) fn admitted_at(&self, partition: PartitionId) -> Option<Instant> {
+        self.owned.get(&partition).map(|owned| owned.admitted_at)
     }
 
     pub(super) fn start_drain(&mut self, partition: PartitionId) -> Option<Claim> {
@@ -380,10 +390,13 @@ mod tests {
     fn stale_and_draining_claims_admit_nothing() {
         let mut assignment = Assignment::<()>::new();
         assignment.own(next_claim(), key(), Offset::ZERO, Instant::now());
-        assert!(!assignment.admit(CLAIM, Offset::new(5)) && assignment.is_cancelled(CLAIM));
-        assert!(assignment.admit(next_claim(), Offset::new(3)));
+        assert!(
+            !assignment.admit(CLAIM, Offset::new(5), Instant::now())
+                && assignment.is_cancelled(CLAIM)
+        );
+        assert!(assignment.admit(next_claim(), Offset::new(3), Instant::now()));
         assignment.start_drain(PARTITION);
-        assert!(!assignment.admit(next_claim(), Offset::new(9)));
+        assert!(!assignment.admit(next_claim(), Offset::new(9), Instant::now()));
         assert_eq!(assignment.admitted(PARTITION), Some(Offset::new(3)));
     }
 
@@ -393,7 +406,7 @@ mod tests {
         assignment.set_ends(vec![vec![end, Offset::ZERO, end]]);
         assignment.own(CLAIM, key(), Offset::ZERO, Instant::now());
         assert!(!assignment.is_at_end(|| true));
-        assignment.admit(CLAIM, end);
+        assignment.admit(CLAIM, end, Instant::now());
         assert!(!assignment.is_at_end(|| false) && assignment.is_at_end(|| true));
         assignment.reopen(PARTITION);
         assert!(!assignment.is_at_end(|| false));

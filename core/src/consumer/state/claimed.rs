@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::key_history::KeyHistory;
 use crate::log::Chunk;
-use crate::types::{Offset, PartitionId, Progress};
+use crate::types::{KeyDigest, Offset, PartitionId, Progress};
 
 #[derive(Default)]
 pub(super) struct ClaimedProgress {
@@ -19,7 +19,7 @@ pub(super) struct ClaimedProgress {
 impl ClaimedProgress {
     pub(super) fn own(&mut self, id: PartitionId, progress: &Progress, keys: Option<KeyHistory>) {
         self.keyless.insert(id, progress.of_group(None, None));
-        self.keys.extend(keys.map(|keys| (id, keys)));
+        self.keys.extend(keys.map(|keys| (id, keys.started())));
     }
 
     pub(super) fn release(&mut self, id: PartitionId) {
@@ -48,22 +48,39 @@ impl ClaimedProgress {
         self.keyless.get(&id).is_some_and(|progress| progress.covers(offset))
     }
 
-    pub(super) fn admitted(&mut self, id: PartitionId, chunk: &Chunk) {
+    /// Call this before the executor gets the chunk. See [`KeyHistory::add`] for `edges`.
+    pub(super) fn admitted(
+        &mut self,
+        id: PartitionId,
+        chunk: &Chunk,
+        edges: impl FnOnce() -> Vec<Offset>,
+    ) {
         if let Some(keys) = self.keys.get_mut(&id) {
-            keys.add(&chunk.records, chunk.next);
+            keys.add(&chunk.records, chunk.next, edges);
         }
     }
 
-    /// Adds the digest of the ordering keys to progress that has cursors, if it `fits`.
+    /// Adds as much of the digest of the ordering keys as `fits` to progress that has cursors.
     pub(super) fn with_digest(
-        &self,
+        &mut self,
         id: PartitionId,
         progress: Progress,
         fits: impl Fn(&Progress) -> bool,
     ) -> Progress {
-        let keys = self.keys.get(&id).filter(|_| progress.isolated().is_some());
-        let with = keys.map(|keys| progress.with_key_digest(Some(keys.digest(progress.next))));
-        with.filter(fits).unwrap_or(progress)
+        let Some(keys) = self.keys.get_mut(&id) else { return progress };
+        let has_cursors = progress.isolated().is_some();
+        keys.note(&progress, has_cursors);
+        if !has_cursors {
+            return progress;
+        }
+        let digest = keys.digest(progress.next);
+        let short = KeyDigest { unfinished: None, ..digest };
+        let whole = progress.with_key_digest(Some(digest));
+        // Raised epochs take more room, and matter more.
+        if fits(whole.with_raised_epochs(true).as_ref().unwrap_or(&whole)) {
+            return whole;
+        }
+        Some(progress.with_key_digest(Some(short))).filter(fits).unwrap_or(progress)
     }
 
     /// The progress is durable. Returns it without its digest, if it may have one.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::dead_letter::ControlWrite;
 use super::rounds::Rounds;
 use crate::Error;
-use crate::executor::{Scope, Turn, TurnId};
+use crate::executor::{Order, Scope, Turn, TurnId};
 use crate::output::{Buffered, Emitted, Emitter, Source, Targets};
 use crate::types::{Budget, Claim, GroupKey, Offset, OneOrMany, PartitionId};
 
@@ -204,6 +204,23 @@ impl Outputs {
         let (records, rounds) =
             self.records(claim.partition).iter().map(|it| (it.emitted.clone(), it.round)).unzip();
         Unsent { claim, records, rounds }
+    }
+
+    /// The positions of the records that must not be sent if the one at `position` is refused: the later ones of its
+    /// group, and the control records that may finish it.
+    pub(super) fn successors(
+        &self,
+        partition: PartitionId,
+        position: usize,
+        order: Order,
+    ) -> Vec<usize> {
+        let records = self.records(partition);
+        let group = |position: usize| Some(&records.get(position)?.origin.as_ref()?.group);
+        let is_successor = |later: &usize| match (group(position), group(*later)) {
+            (Some(refused), Some(other)) => order == Order::PerPartition || refused == other,
+            _ => true,
+        };
+        (position + 1..records.len()).filter(is_successor).collect()
     }
 
     /// Removes the records at the positions that `is_stored`, and returns how many of them are outputs.

@@ -51,6 +51,12 @@ impl Retries {
         Some(NextRetry { delay, warn })
     }
 
+    /// Whether a failure of `record` now would not be retried within `limit`.
+    pub(super) fn is_out_of_time(&self, record: RecordKey, limit: Duration, now: Instant) -> bool {
+        let since = self.failing.get(&record).map_or(now, |failing| failing.since);
+        now.saturating_duration_since(since) >= limit
+    }
+
     /// A turn retries `record`.
     pub(super) fn started(&mut self, turn: TurnId, record: RecordKey) {
         if self.failing.contains_key(&record) {

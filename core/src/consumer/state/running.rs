@@ -22,6 +22,9 @@ pub(crate) struct RunningTurns {
     turns: IdMap<TurnId, Started>,
     /// The driver has a timer for the oldest turn that was not reported.
     is_armed: bool,
+    last_start: Option<Instant>,
+    /// Since when a worker has been asking in vain for turns that are ready.
+    held_since: Option<Instant>,
 }
 
 struct Started {
@@ -39,7 +42,22 @@ impl RunningTurns {
         let (partition, offset, group) = (turn.partition(), turn.offset(), turn.group().cloned());
         self.turns
             .insert(turn.id(), Started { since, partition, offset, group, is_reported: false });
+        self.last_start = Some(since);
         !std::mem::replace(&mut self.is_armed, true)
+    }
+
+    /// Notes whether a worker has asked in vain for turns that are ready.
+    #[inline]
+    pub(super) fn set_held(&mut self, is_held: bool, now: Instant) {
+        self.held_since = is_held.then(|| self.held_since.unwrap_or(now));
+    }
+
+    pub(super) const fn held_since(&self) -> Option<Instant> {
+        self.held_since
+    }
+
+    pub(super) const fn last_start(&self) -> Option<Instant> {
+        self.last_start
     }
 
     #[inline]

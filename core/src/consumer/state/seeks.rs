@@ -24,7 +24,7 @@ pub(crate) struct Seeks {
     busy: BTreeSet<PartitionId>,
     /// Drained for a seek and for nothing else, so this member may claim them again.
     draining: BTreeSet<PartitionId>,
-    /// Turns that outlived the claim that a seek ended. A planned handoff must still wait for them.
+    /// Turns that outlived a claim that a seek or a failed commit ended. A planned handoff must still wait for them.
     zombies: HashMap<TurnId, PartitionId>,
 }
 

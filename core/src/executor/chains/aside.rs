@@ -122,7 +122,7 @@ impl LiveClaim {
     fn records_near_limit(&self, groups: &ChainTable, chain: u32, records: u32) -> u32 {
         // The first unfinished record never adds a range, but is counted if it is running.
         let first = self.window.slots().next().map_or(NIL, |entry| self.entries.chain_of(entry));
-        let first_runs = first != NIL && groups.get(first).state == State::Running;
+        let first_runs = first != NIL && groups.get(first).runs_in_window();
         let worst = self.ranges_worst() - usize::from(first_runs);
         let span = self.window.span();
         if self.limit.fits(worst + records as usize, span) {

@@ -99,14 +99,15 @@ impl Chains {
     }
 }
 
-/// Whether a claim is likely to free bytes soon: a turn is open or ready, or its oldest record lingers
+/// Whether a claim is likely to free bytes soon: a turn runs or can start, or its oldest record lingers
 /// or is in a short back-off.
 pub(super) fn is_active(live: &LiveClaim, groups: &ChainTable) -> bool {
     let runs_soon = |entry| {
         let chain = groups.get(live.entries.chain_of(entry));
         matches!(chain.state, State::BackingOff | State::Lingering) && !is_stalled(live, chain)
     };
-    live.open + live.ready > 0
+    live.open > live.deferred
+        || !live.is_starved()
         || (!live.draining && live.window.slots().next().is_some_and(runs_soon))
 }
 

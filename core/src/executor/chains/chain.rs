@@ -38,7 +38,7 @@ pub(super) struct Chain {
     /// The meaning depends on the state, to keep the struct small:
     /// - ready or aside: its neighbours in the queue;
     /// - timed: the two halves of the deadline;
-    /// - running or shut: `link.0` is the turn's index;
+    /// - running or shut: `link.0` is the turn's index, and `link.1` is 1 if the turn is deferred;
     /// - free: `link.0` is the next free chain.
     pub(super) link: (u32, u32),
     /// When ready, the index of its queue. When timed, the id of its timer.
@@ -175,6 +175,17 @@ impl Chain {
 
     pub(super) const fn has_open_turn(&self) -> bool {
         matches!(self.state, State::Running | State::Shut)
+    }
+
+    /// Whether its turn is open, and will come back without having run.
+    pub(super) const fn is_deferred(&self) -> bool {
+        matches!(self.state, State::Running) && self.link.1 == 1
+    }
+
+    /// Whether its turn is open, and can add ranges to the window.
+    #[inline]
+    pub(super) const fn runs_in_window(&self) -> bool {
+        matches!(self.state, State::Running) && !self.is_deferred() && !self.is_isolated()
     }
 
     pub(super) const fn is_standalone(&self) -> bool {

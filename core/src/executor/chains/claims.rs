@@ -132,6 +132,14 @@ impl Claims {
         ceiling.each(self.pool.share(), u64::max)
     }
 
+    /// Whether the claim is not read, because others have left it less than three quarters of an equal share.
+    pub(super) fn is_squeezed(&self, slot: u32) -> bool {
+        self.live(slot).is_some_and(|live| {
+            live.stall(self.ranges_max).is_some()
+                && live.ceiling(&self.pool).records < self.pool.share().records / 4 * 3
+        })
+    }
+
     /// Whether the claim holds less than half of its share of the bytes.
     #[inline]
     pub(super) fn is_half_empty(&self, slot: u32) -> bool {

@@ -15,7 +15,7 @@ mod tenant;
 mod tests;
 
 pub(super) use reads::Need;
-pub(super) use tenant::NewTenant;
+pub(super) use tenant::{Loan, NewTenant, Stuck};
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

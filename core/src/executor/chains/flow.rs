@@ -259,7 +259,7 @@ impl Chains {
             live.running += usize::from(!it.is_isolated());
             let id = self.turns.open(chain, 1);
             it.state = State::Running;
-            it.link.0 = id.index;
+            it.link = (id.index, 0);
             if diverted {
                 let records = OneOrMany::One(live.entries.stored(head, offset));
                 return Next::Divert(Turn::new(id, claim, attempt, records));
@@ -275,7 +275,7 @@ impl Chains {
         live.running += if it.is_isolated() { 0 } else { records.len() };
         let id = self.turns.open(chain, records.len() as u32);
         it.state = State::Running;
-        it.link.0 = id.index;
+        it.link = (id.index, 0);
         let turn = Turn::new(id, claim, attempt, records);
         if diverted { Next::Divert(turn) } else { Next::Run(turn) }
     }
@@ -290,7 +290,8 @@ impl Chains {
         live.open -= 1;
         live.last_turn = now.saturating_sub(it.since);
         self.read_ahead.turn_ended(live.last_turn, now);
-        live.running -= if it.is_isolated() { 0 } else { turn.records as usize };
+        live.deferred -= usize::from(it.is_deferred());
+        live.running -= if it.runs_in_window() { turn.records as usize } else { 0 };
         let terminal = verdict.terminal.min(turn.records);
         if self.aside != 0 {
             live.collect_neighbors(it.tail, terminal, &mut self.neighbors);
@@ -322,6 +323,7 @@ impl Chains {
         } else {
             completed.runnable = self.schedule_retry(chain, verdict.rest, free_at, now);
             self.evict_if_stalled(chain);
+            self.setbacks += 1;
         }
         if self.aside != 0 {
             completed.runnable |= self.resume_aside(slot, now);

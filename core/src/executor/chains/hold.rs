@@ -1,6 +1,6 @@
 //! Holds and releases groups.
 
-use crate::executor::{Hold, Scope};
+use crate::executor::{Hold, Scope, TurnId};
 use crate::types::{GroupKey, PartitionId};
 
 use super::Chains;
@@ -19,6 +19,17 @@ impl Chains {
         let slot = self.claims.slot(scope.partition);
         let chain = self.find_or_add_empty(slot, name);
         self.set_hold(chain, how);
+    }
+
+    /// The turn that was just taken will be completed without running, so it needs no room in the progress.
+    pub(crate) fn defer(&mut self, turn: TurnId) {
+        let chain = self.turns.chain(turn.index);
+        let (running, it) = (self.running_in_window(chain), self.groups.get_mut(chain));
+        if let Some(live) = self.claims.live_mut(it.slot) {
+            (live.running, live.deferred) = (live.running - running, live.deferred + 1);
+            it.link.1 = 1;
+            self.setbacks += 1;
+        }
     }
 
     /// The caller must keep a new chain, or remove it.

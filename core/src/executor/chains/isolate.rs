@@ -57,7 +57,7 @@ impl Chains {
         let is_chosen = |entry| {
             chains.binary_search_by_key(&live.entries.chain_of(entry), |(chain, _)| *chain).is_ok()
         };
-        let running: usize = chains.iter().map(|(chain, _)| self.running(*chain)).sum();
+        let running: usize = chains.iter().map(|(chain, _)| self.running_in_window(*chain)).sum();
         let ranges = live.window.ranges_without(is_chosen) + live.running - running;
         let limit = live.limit.with_cursors(live.cursors.indexes().len() + chains.len());
         if !limit.fits(ranges, live.window.span()) {
@@ -88,6 +88,11 @@ impl Chains {
         if it.state == State::Running { self.turns.records(it.link.0) as usize } else { 0 }
     }
 
+    /// Those of them that the progress limit counts.
+    pub(super) fn running_in_window(&self, chain: u32) -> usize {
+        if self.groups.get(chain).runs_in_window() { self.running(chain) } else { 0 }
+    }
+
     /// Gives a chain whose records are not in the window a cursor. See [`Cursors::add`](super::cursors::Cursors::add).
     pub(super) fn add_cursor(
         &mut self,
@@ -111,6 +116,12 @@ impl Chains {
     /// The claim has more cursors, so each isolated group and tenant of the member may hold less.
     pub(super) fn share_with_isolated(&mut self, slot: u32, now: Nanos) {
         self.isolating.insert(slot);
+        self.limit_isolated(now);
+        self.claims.force_credit(slot);
+    }
+
+    /// Gives each isolated group and tenant of the member its present part of the budget.
+    pub(super) fn limit_isolated(&mut self, now: Nanos) {
         let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         for slot in self.isolating.clone() {
             self.claims.live_mut(slot).into_iter().for_each(|it| it.cursors.set_max(max, refill));
@@ -120,7 +131,6 @@ impl Chains {
             self.limit_tenants(slot, now);
         }
         self.backlog_wanted = true;
-        self.claims.force_credit(slot);
     }
 
     /// The chains that have cursors of their own.
@@ -248,6 +258,7 @@ impl Chains {
         if let Some(moved) = live.cursors.chain(last) {
             self.groups.get_mut(moved).set_cursor_index(Some(index));
         }
+        let lent = live.cursors.loan(index).granted;
         live.cursors.remove(index);
         live.limit = live.limit.with_cursors(live.cursors.indexes().len());
         if live.cursors.is_empty() {
@@ -257,7 +268,7 @@ impl Chains {
             let partition = live.claim.partition;
             let event = tenant.map(|tenant| LagEvent::TenantRejoined { partition, tenant });
             self.lag_events.extend(event.filter(|_| report));
-            return self.claims.pool_mut().remove_tenant();
+            return self.claims.pool_mut().remove_tenant(lent);
         }
         self.claims.pool_mut().remove_isolated(1);
         let Some(chain) = chain else { return };

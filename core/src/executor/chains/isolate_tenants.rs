@@ -13,6 +13,9 @@ use crate::types::{Budget, GroupKey, Offset, Progress, Ranges, TenantRule};
 /// The bytes of the progress that a tenant's ranges get at least, which limits the number of isolated tenants.
 const TENANT_BYTES_MIN: usize = 48;
 
+/// When a tenant is cut to its part of the progress, it keeps one record for this many bytes.
+const RECORD_BYTES: usize = 8;
+
 /// Which of a tenant's records stay in memory.
 struct Cut {
     /// The first one that does not; `None` if all stay.
@@ -41,19 +44,21 @@ impl Chains {
         chosen: &[(u32, Vec<u32>)],
         now: Nanos,
     ) -> bool {
+        self.make_room_in_progress(slot, chosen.len(), now);
         let Some((live, tenants)) = self.claims.live(slot).zip(self.tenants.as_ref()) else {
             return false;
         };
         let bytes_each = live.limit.per_tenant(live.cursors.tenant_count() + chosen.len());
         let max = self.claims.pool().per_tenant_with(chosen.len());
-        let max = Budget::new(max.records.min(bytes_each as u64 / 8), max.bytes);
+        let max = Budget::new(max.records.min((bytes_each / RECORD_BYTES) as u64), max.bytes);
         let owners: HashMap<_, _> = (chosen.iter().enumerate())
             .flat_map(|(number, (_, chains))| chains.iter().map(move |chain| (*chain, number)))
             .collect();
         let owner = |entry| owners.get(&live.entries.chain_of(entry)).copied();
         let gaps = live.window.finished_gaps(chosen.len(), owner);
         let plan = |((id, chains), gaps): (&(u32, Vec<u32>), Ranges)| {
-            let (name, cut) = (tenants.name(*id).clone(), self.cut(live, chains, max));
+            let (name, cut) =
+                (tenants.name(*id).clone(), self.cut(live, chains, max, Offset::ZERO));
             let finished_below = tenants.finished_below(*id, slot).max(live.cursors_end);
             let mut done = Ranges::default();
             let gaps = gaps.iter().take_while(|(from, _)| *from < finished_below);
@@ -64,7 +69,7 @@ impl Chains {
             (NewTenant { name, hash, records, cursor, done, finished_below }, cut.chains)
         };
         let plans: Vec<_> = chosen.iter().zip(gaps).map(plan).collect();
-        let running: usize = owners.keys().map(|chain| self.running(*chain)).sum();
+        let running: usize = owners.keys().map(|chain| self.running_in_window(*chain)).sum();
         let bytes = plans.iter().map(|(new, _)| new.bytes_needed()).sum::<usize>();
         let limit = live.limit.with_tenants(live.tenant_bytes(bytes_each).saturating_add(bytes));
         let limit = limit.with_cursors(live.cursors.indexes().len() + chosen.len());
@@ -82,6 +87,21 @@ impl Chains {
         self.share_with_isolated(slot, now);
         self.resume_all_aside(slot, now);
         true
+    }
+
+    /// Cuts the isolated tenants to the part of the progress that they have once there are this many `more`. A tenant
+    /// that waits would never return the rest.
+    pub(super) fn make_room_in_progress(&mut self, slot: u32, more: usize, now: Nanos) {
+        let Some(live) = self.claims.live(slot) else { return };
+        let each = live.limit.per_tenant(live.cursors.tenant_count() + more);
+        let max = Budget::new((each / RECORD_BYTES) as u64, u64::MAX);
+        let mut over = live.cursors.tenant_indexes();
+        over.retain(|index| live.cursors.tenant_bytes(*index).1 > each);
+        // A record below a finished one leaves a hole, in memory or not.
+        let over: Vec<_> = over.iter().map(|it| (*it, live.cursors.finished_below(*it))).collect();
+        for (index, keep_below) in over {
+            self.rewind_tenant((slot, index), max, keep_below, now);
+        }
     }
 
     fn detach_tenant(
@@ -105,8 +125,9 @@ impl Chains {
         chains.iter().for_each(|(chain, keep)| _ = self.drop_after(*chain, *keep, now));
     }
 
-    /// Keeps the first records of these chains up to `max`, and those that are running or being diverted.
-    fn cut(&self, live: &LiveClaim, chains: &[u32], mut max: Budget) -> Cut {
+    /// Keeps the first records of these chains up to `max`, and those that are running, being diverted or below
+    /// `keep_below`.
+    fn cut(&self, live: &LiveClaim, chains: &[u32], mut max: Budget, keep_below: Offset) -> Cut {
         let mut records = Vec::new();
         for &chain in chains {
             let it = self.groups.get(chain);
@@ -121,7 +142,8 @@ impl Chains {
         let chains = chains.iter().map(|chain| (*chain, 0)).collect();
         let mut cut = Cut { at: None, kept: (Vec::new(), 0), chains };
         for (offset, entry, chain, is_pinned) in records {
-            let fits = cut.at.is_none() && !max.is_spent() && live.entries.get(entry).has_body();
+            let has_room = !max.is_spent() || offset < keep_below;
+            let fits = cut.at.is_none() && has_room && live.entries.get(entry).has_body();
             if !fits && !is_pinned {
                 cut.at.get_or_insert(offset);
                 continue;
@@ -166,6 +188,7 @@ impl Chains {
             grown.fits_beside_cursors(live.window.ranges() + live.running, live.window.span());
         for &index in &indexes {
             let bytes = if grows { each } else { live.cursors.tenant_bytes(index).0.min(each) };
+            let max = max.each(live.cursors.loan(index).granted, u64::max);
             live.cursors.limit_tenant(index, max, bytes);
         }
         live.limit = live.limit.with_tenants(live.tenant_bytes(each));
@@ -176,15 +199,23 @@ impl Chains {
     fn truncate_tenant(&mut self, slot: u32, index: u32, max: Budget, now: Nanos) {
         let Some(live) = self.claims.live(slot) else { return };
         // The margin spares the work when only a few more groups are isolated.
-        if !max
-            .plus(max.each(max, |max, _| max / 4 + 1))
-            .minus(live.cursors.held_by(index))
-            .is_spent()
-        {
-            return;
+        let max = max.each(live.cursors.loan(index).granted, u64::max);
+        let margin = max.each(max, |max, _| max / 4 + 1);
+        if max.plus(margin).minus(live.cursors.held_by(index)).is_spent() {
+            self.rewind_tenant((slot, index), max, Offset::ZERO, now);
         }
+    }
+
+    fn rewind_tenant(
+        &mut self,
+        (slot, index): (u32, u32),
+        max: Budget,
+        keep_below: Offset,
+        now: Nanos,
+    ) {
+        let Some(live) = self.claims.live(slot) else { return };
         let Cut { at: Some(cursor), kept, chains } =
-            self.cut(live, &self.chains_of_tenant(slot, index), max)
+            self.cut(live, &self.chains_of_tenant(slot, index), max, keep_below)
         else {
             return;
         };
@@ -195,7 +226,7 @@ impl Chains {
     }
 
     /// Gives these chains of an isolated tenant cursors of their own, so that its other groups are read. Returns false
-    /// if the progress has no room for them.
+    /// if the progress has no room for them. Otherwise [`share_with_isolated`](Self::share_with_isolated) must follow.
     pub(super) fn isolate_in_tenant(
         &mut self,
         slot: u32,
@@ -218,7 +249,6 @@ impl Chains {
             self.add_cursor(*chain, (cursor, &finished), None, now);
         }
         self.claims.pool_mut().add_isolated(chains.len());
-        self.share_with_isolated(slot, now);
         true
     }
 

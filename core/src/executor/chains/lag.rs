@@ -181,9 +181,9 @@ impl LagMonitor {
         groups().filter(|it| it.slow >= STREAK).map(|it| (it.chain, it.service_time)).collect()
     }
 
-    /// The records of the sampled groups.
-    pub(super) fn records(&self) -> u64 {
-        self.samples.iter().map(|it| u64::from(it.len)).sum()
+    /// The records of the sampled groups among the candidates.
+    pub(super) fn records(&self, is_candidate: impl Fn(u32) -> bool) -> u64 {
+        self.samples.iter().filter(|it| is_candidate(it.chain)).map(|it| u64::from(it.len)).sum()
     }
 
     /// The slow groups cannot be isolated. Returns true if that must be reported.

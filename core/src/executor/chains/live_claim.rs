@@ -43,7 +43,9 @@ pub(super) struct LiveClaim {
     pub(super) truncated: bool,
     /// Open turns.
     pub(super) open: usize,
-    /// Records in open turns of groups that are not isolated.
+    /// Those of them that wait for a pause or the circuit breaker.
+    pub(super) deferred: usize,
+    /// Records in the other open turns, of groups that are not isolated.
     pub(super) running: usize,
     pub(super) limit: ProgressLimit,
     /// Chains that wait because of the progress limit.
@@ -125,6 +127,7 @@ impl LiveClaim {
             draining: false,
             truncated: false,
             open: 0,
+            deferred: 0,
             running: 0,
             marks,
             aside: Queue::EMPTY,

@@ -14,6 +14,7 @@ mod isolate;
 mod isolate_tenants;
 mod lag;
 mod live_claim;
+mod loans;
 mod monitor;
 mod options;
 mod ordering_key;
@@ -125,6 +126,8 @@ pub struct Chains {
     finished: u64,
     /// The number of calls that added records.
     admissions: u64,
+    /// The number of turns that were deferred, or have left records unfinished.
+    setbacks: u64,
     /// The limit of isolated groups per claim.
     isolated_max: usize,
     ordering_id: u32,
@@ -180,6 +183,7 @@ impl Chains {
             held: Budget::ZERO,
             finished: 0,
             admissions: 0,
+            setbacks: 0,
             isolated_max: options.isolated_max,
             ordering_id: options.ordering_id,
             isolating: BTreeSet::new(),

@@ -1,7 +1,7 @@
 //! Samples the claims, and isolates the groups that fill them.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
 use super::Chains;
@@ -20,6 +20,8 @@ const SAMPLES_MIN: usize = 128;
 const SINGLES_MIN: u64 = 512;
 /// A claim counts as blocked after this time.
 const BLOCKED_AFTER: Nanos = 1_000_000_000;
+/// A tenant has far less room, which ordinary retries can fill for a while.
+const TENANT_BLOCKED_AFTER: Nanos = 60_000_000_000;
 
 impl Chains {
     /// Call this when a worker has room and no turn is ready. Returns when to call it again, if there are no other
@@ -39,7 +41,7 @@ impl Chains {
         {
             return None;
         }
-        let changes = self.finished + self.admissions;
+        let changes = self.finished + self.admissions + self.setbacks;
         let LagCheck { not_before, due, changes: before } = self.lag_check;
         if now < not_before {
             return self.time.instant(if changes == before { due? } else { not_before });
@@ -50,7 +52,10 @@ impl Chains {
             [tenants, self.check_claim(slot, false, now, &may_isolate)]
         });
         let due = due.flatten().min().map(|due| due.max(not_before));
+        let has_changed = self.finished + self.admissions + self.setbacks != changes;
+        let due = if has_changed { Some(not_before) } else { due };
         self.lag_check = LagCheck { not_before, due, changes };
+        self.divide_loans(now);
         // The checks may have deferred credit.
         self.time.instant(due.into_iter().chain(self.claims.release_deferred(now)).min()?)
     }
@@ -83,6 +88,7 @@ impl Chains {
                 self.check_claim(slot, true, now, &may_isolate);
             }
         }
+        self.divide_loans(now);
     }
 
     /// Whether the claim is not read, because more groups lag than can be isolated.
@@ -91,6 +97,58 @@ impl Chains {
         let since = live.filter(|it| it.stall(self.claims.ranges_max()).is_some());
         let from = since.and_then(|it| self.time.instant(it.blocked_since? + BLOCKED_AFTER));
         from.is_some_and(|from| from <= now)
+    }
+
+    /// Whether a tenant of the claim has long been unable to read past its stuck groups. An open circuit breaker
+    /// explains that by itself.
+    pub(crate) fn has_blocked_tenant(&self, claim: Claim, now: Instant) -> bool {
+        self.claims.find_live(claim).and_then(|slot| self.claims.live(slot)).is_some_and(|live| {
+            let loans = live.cursors.tenant_indexes().into_iter().map(|it| live.cursors.loan(it));
+            let since = loans.filter(|it| !it.is_down).filter_map(|it| Some(it.stuck?.since)).min();
+            since
+                .and_then(|it| self.time.instant(it + TENANT_BLOCKED_AFTER))
+                .is_some_and(|from| from <= now)
+        })
+    }
+
+    /// Whether the claim or one of its isolated tenants has no room for more records.
+    pub(crate) fn is_crowded(&self, claim: Claim) -> bool {
+        self.claims.find_live(claim).and_then(|slot| self.claims.live(slot)).is_some_and(|live| {
+            let is_full = |index| live.cursors.is_tenant_full(index);
+            live.stall(self.claims.ranges_max()).is_some()
+                || live.cursors.tenant_indexes().into_iter().any(is_full)
+        })
+    }
+
+    /// Of these groups of a claim, keeps those that stop a read for which isolation can make no room: that of their
+    /// tenant, or that of the claim if it `is_blocked`. Together they must hold an eighth of its records.
+    pub(crate) fn retain_obstacles<T>(
+        &self,
+        claim: Claim,
+        is_blocked: bool,
+        groups: &mut Vec<(Scope, T)>,
+    ) {
+        let Some(live) = self.claims.find_live(claim).and_then(|slot| self.claims.live(slot))
+        else {
+            return groups.clear();
+        };
+        let cursor_and_len = |scope: &Scope| {
+            let it = self.groups.get(self.find(scope)?);
+            let cursor = it.is_isolated().then(|| it.cursor_index());
+            let is_stuck =
+                cursor.map_or(is_blocked, |index| live.cursors.loan(index).stuck.is_some());
+            is_stuck.then_some((cursor, u64::from(it.len)))
+        };
+        let mut records = HashMap::<_, u64>::new();
+        for (cursor, len) in groups.iter().filter_map(|(scope, _)| cursor_and_len(scope)) {
+            *records.entry(cursor).or_default() += len;
+        }
+        groups.retain(|(scope, _)| {
+            cursor_and_len(scope).is_some_and(|(cursor, _)| {
+                let held = cursor.map_or_else(|| live.main_held(), |it| live.cursors.held_by(it));
+                records[&cursor] >= held.records / 8
+            })
+        });
     }
 
     /// The most that the claim can hold now.
@@ -140,10 +198,12 @@ impl Chains {
 
     fn sample(&mut self, slot: u32, count: usize, now: Nanos) {
         let ranges_max = self.claims.ranges_max();
+        let is_squeezed = self.claims.is_squeezed(slot);
         let Some(live) = self.claims.live_mut(slot) else { return };
-        // A cursor takes more of the progress than the hole of a single record, but is no range.
-        let least =
-            if live.limit.is_unlimited() && live.window.ranges() >= ranges_max / 2 { 1 } else { 2 };
+        // A cursor takes more of the progress than the hole of a single record. But it is no range, and its record
+        // counts against the budget of the isolated groups.
+        let frees_room = is_squeezed || live.window.ranges() >= ranges_max / 2;
+        let least = if live.limit.is_unlimited() && frees_room { 1 } else { 2 };
         let mut long: Vec<_> = live.chains(&self.groups).filter(|(_, len)| *len >= least).collect();
         long.sort_by_key(|(_, len)| Reverse(*len));
         long.truncate(count);
@@ -184,10 +244,11 @@ impl Chains {
                 choice = Choice { chains: slow, too_many: false };
             }
         }
+        let sampled = monitor.records(may_isolate);
         let refused = !choice.chains.is_empty() && !self.isolate(slot, &choice.chains, now);
         let Some(live) = self.claims.live_mut(slot) else { return };
         let is_blocked =
-            choice.too_many || refused || choice.chains.is_empty() && monitor.records() < held / 2;
+            choice.too_many || refused || choice.chains.is_empty() && sampled < held / 2;
         live.blocked_since = is_blocked.then(|| live.blocked_since.unwrap_or(now));
         if (choice.too_many || refused) && monitor.limit_reached() {
             let (partition, isolated) = (live.claim.partition, live.cursors.indexes().len());

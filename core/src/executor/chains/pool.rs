@@ -10,6 +10,8 @@ const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
 const GROUP_TURNS_MIN: u64 = 4;
 /// An isolated tenant gets as much of the budget as this many groups.
 const TENANT_GROUPS: u64 = 16;
+/// Its part can shrink to one record, so in the limit on their number it counts as this many.
+const TENANT_GROUPS_MIN: u64 = 2;
 /// The most isolated groups, whatever the budget. Their cursors fit one request to a shared file log.
 const ISOLATED_MAX: u64 = 200_000;
 
@@ -29,6 +31,8 @@ pub(super) struct Pool {
     isolated: u64,
     tenants: u64,
     per_group: Budget,
+    /// The sum of the [loans](super::loans) to isolated tenants.
+    lent: Budget,
     /// What isolated groups and tenants may hold together.
     reserved: Budget,
 }
@@ -45,6 +49,7 @@ impl Pool {
             isolated: 0,
             tenants: 0,
             per_group: Budget::ZERO,
+            lent: Budget::ZERO,
             reserved: Budget::ZERO,
         }
     }
@@ -113,9 +118,32 @@ impl Pool {
 
     /// What each isolated tenant may hold, once there are this many `more`.
     pub(super) fn per_tenant_with(&self, more: usize) -> Budget {
-        let parts = 2 * (self.parts() + more as u64 * TENANT_GROUPS);
-        let whole = self.budget.each(self.budget, |all, _| all.saturating_mul(TENANT_GROUPS));
+        let (parts, whole) = (self.parts() + more as u64 * TENANT_GROUPS, self.for_isolated());
+        let whole = whole.each(whole, |all, _| all.saturating_mul(TENANT_GROUPS));
         part(whole, parts).each(self.group_max(), u64::min)
+    }
+
+    /// What isolated tenants may borrow, while the windows hold this much. The isolated groups and tenants keep an
+    /// eighth of the budget, or one record of `record_bytes` each.
+    pub(super) fn lendable(&self, in_windows: Budget, record_bytes: u64) -> Budget {
+        let cursors = self.isolated + self.tenants;
+        let kept =
+            Budget::new(cursors, cursors * record_bytes).each(part(self.budget, 8), u64::max);
+        self.budget.minus(in_windows.each(self.for_windows(), u64::max)).minus(kept)
+    }
+
+    pub(super) const fn lent(&self) -> Budget {
+        self.lent
+    }
+
+    pub(super) fn set_lent(&mut self, lent: Budget) {
+        self.lent = lent;
+        self.set_isolated(self.isolated, self.tenants);
+    }
+
+    /// The number of isolated groups.
+    pub(super) const fn isolated(&self) -> u64 {
+        self.isolated
     }
 
     /// How many more groups can be isolated, if their records have `record_bytes` each.
@@ -125,7 +153,7 @@ impl Pool {
 
     /// The same for tenants.
     pub(super) fn tenant_room(&self, record_bytes: u64) -> usize {
-        (self.free_parts(record_bytes) / TENANT_GROUPS).max(2_u64.saturating_sub(self.tenants))
+        (self.free_parts(record_bytes) / TENANT_GROUPS_MIN).max(2_u64.saturating_sub(self.tenants))
             as usize
     }
 
@@ -141,15 +169,26 @@ impl Pool {
         self.set_isolated(self.isolated, self.tenants + tenants as u64);
     }
 
-    pub(super) fn remove_tenant(&mut self) {
+    pub(super) fn remove_tenant(&mut self, lent: Budget) {
+        self.lent = self.lent.minus(lent);
         self.set_isolated(self.isolated, self.tenants - 1);
     }
 
     fn set_isolated(&mut self, groups: u64, tenants: u64) {
         (self.isolated, self.tenants) = (groups, tenants);
-        self.per_group = part(self.budget, 2 * self.parts()).each(self.group_max(), u64::min);
+        self.per_group = part(self.for_isolated(), self.parts()).each(self.group_max(), u64::min);
         let total = |group: u64, tenant: u64| group * groups + tenant * tenants;
-        self.reserved = self.per_group.each(self.per_tenant_with(0), total);
+        self.reserved = self.per_group.each(self.per_tenant_with(0), total).plus(self.lent);
+    }
+
+    /// What the isolated groups and tenants divide, without the loans.
+    fn for_isolated(&self) -> Budget {
+        self.budget.minus(self.for_windows()).minus(self.lent).each(part(self.budget, 2), u64::min)
+    }
+
+    /// What loans always leave to the groups that are not isolated.
+    fn for_windows(&self) -> Budget {
+        self.budget.each(self.budget, |all, _| all / 16 * 3)
     }
 
     const fn parts(&self) -> u64 {
@@ -163,7 +202,8 @@ impl Pool {
             batch => (self.budget.records / 2, GROUP_TURNS_MIN * batch),
         };
         let in_bytes = self.budget.bytes / 2 / record_bytes.max(1).saturating_mul(group);
-        (records / group).min(in_bytes).min(ISOLATED_MAX).saturating_sub(self.parts())
+        let used = self.isolated + self.tenants * TENANT_GROUPS_MIN;
+        (records / group).min(in_bytes).min(ISOLATED_MAX).saturating_sub(used)
     }
 
     fn group_max(&self) -> Budget {

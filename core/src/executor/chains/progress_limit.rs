@@ -86,6 +86,11 @@ impl ProgressLimit {
         bytes.saturating_sub(others) / GroupCursor::BYTES_MAX
     }
 
+    /// How many groups may have cursors before those of isolated tenants get no more. The rest is for other tenants.
+    pub(super) fn cursors_in_tenants_max(&self) -> usize {
+        self.with_tenants(0).cursors_max() / 2
+    }
+
     /// What the ranges of each of this many tenants may take. They leave room for the cursors of groups.
     pub(super) fn per_tenant(&self, tenants: usize) -> usize {
         if self.is_unlimited() {

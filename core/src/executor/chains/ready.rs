@@ -6,6 +6,9 @@ use super::entries::NIL;
 /// A chain is long if it has this fraction of the work of one worker. The margin lets it catch up in time.
 const LONG_PARTS: u64 = 4;
 
+/// The queue of the chains that have failed.
+const FAILED: usize = 2;
+
 /// Ready chains, in two FIFO queues that take turns.
 ///
 /// Most chains share one queue, so each waits for one round of the ready chains, whatever their backlogs. In strict
@@ -13,8 +16,8 @@ const LONG_PARTS: u64 = 4;
 /// every second pick, and so at most doubles the wait of the others.
 #[derive(Debug)]
 pub(super) struct Ready {
-    /// The ordinary chains and the long ones.
-    queues: [Queue; 2],
+    /// The ordinary chains, the long ones, and those that have failed while their tenant's circuit breaker is open.
+    queues: [Queue; 3],
     picked_long: bool,
     records: u64,
     stamp: u32,
@@ -68,7 +71,7 @@ impl Queue {
 
 impl Ready {
     pub(super) const fn new() -> Self {
-        Self { queues: [Queue::EMPTY; 2], picked_long: false, records: 0, stamp: 0 }
+        Self { queues: [Queue::EMPTY; 3], picked_long: false, records: 0, stamp: 0 }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -88,6 +91,56 @@ impl Ready {
         it.stamp = is_long.into();
         self.records += records_counted(it.len);
         self.queues[usize::from(is_long)].push(groups, chain);
+    }
+
+    /// Like [`push`](Self::push), for a chain that only a [probe](Self::pop_probe) takes.
+    pub(super) fn push_failed(&mut self, groups: &mut ChainTable, chain: u32) {
+        let it = groups.get_mut(chain);
+        it.stamp = FAILED as u32;
+        self.records += records_counted(it.len);
+        self.queues[FAILED].push(groups, chain);
+    }
+
+    /// Makes the chains that have failed ordinary ones.
+    pub(super) fn restore_failed(&mut self, groups: &mut ChainTable) {
+        while !self.queues[FAILED].is_empty() {
+            let chain = self.queues[FAILED].first;
+            self.queues[FAILED].remove(groups, chain);
+            groups.get_mut(chain).stamp = 0;
+            self.queues[0].push(groups, chain);
+        }
+    }
+
+    /// Whether a chain is queued that has not failed.
+    pub(super) const fn has_untried(&self) -> bool {
+        !self.queues[0].is_empty() || !self.queues[1].is_empty()
+    }
+
+    /// Takes out the newest or the oldest chain that has not failed, or else the one that failed first.
+    pub(super) fn pop_probe(
+        &mut self,
+        groups: &mut ChainTable,
+        oldest: bool,
+        has_failed: impl Fn(u32) -> bool,
+    ) -> Option<u32> {
+        loop {
+            let was_untried = self.has_untried();
+            let chain = self.pop_end(groups, oldest)?;
+            // It may have been queued before the breaker opened.
+            if !was_untried || !has_failed(chain) {
+                return Some(chain);
+            }
+            self.push_failed(groups, chain);
+        }
+    }
+
+    fn pop_end(&mut self, groups: &mut ChainTable, oldest: bool) -> Option<u32> {
+        let [ordinary, long, failed] = &self.queues;
+        let untried =
+            if oldest { [long.first, ordinary.first] } else { [ordinary.last, long.last] };
+        let chain = untried.into_iter().chain([failed.first]).find(|it| *it != NIL)?;
+        self.remove(groups, chain, groups.get(chain).len);
+        Some(chain)
     }
 
     /// Removes a chain. `len` is its length when it was pushed or last grew.
@@ -111,7 +164,7 @@ impl Ready {
     /// Takes the next chain out.
     #[inline]
     pub(super) fn pop(&mut self, groups: &mut ChainTable) -> Option<u32> {
-        let [ordinary, long] = &self.queues;
+        let [ordinary, long, _] = &self.queues;
         self.picked_long = !long.is_empty() && (!self.picked_long || ordinary.is_empty());
         let chain =
             Some(self.queues[usize::from(self.picked_long)].first).filter(|it| *it != NIL)?;

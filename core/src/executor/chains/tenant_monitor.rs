@@ -1,12 +1,15 @@
-//! Decides which tenants to isolate, and which groups of an isolated tenant.
+//! Decides which tenants to isolate, and how an isolated tenant reads past its stuck groups.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Chains;
+use super::chain::State;
+use super::cursors::{Loan, Stuck};
 use super::lag::SAMPLE_SOON;
 use super::timers::Nanos;
 use crate::executor::{Scope, TenantState};
+use crate::types::Budget;
 
 /// A tenant with fewer groups in a claim is isolated group by group.
 const GROUPS_MIN: usize = 8;
@@ -30,11 +33,18 @@ impl Chains {
         if !is_busy && live.ready > 0 && !std::mem::replace(&mut live.is_throttled, true) {
             self.claims.force_credit(slot);
         }
-        if self.isolated_max == 0 {
+        // What applies to the group without a key applies to the whole partition.
+        let partition = Scope { partition: self.claims.get(slot).id, key: None };
+        if self.isolated_max == 0 || !may_isolate(&partition) {
             return None;
         }
+        let mut has_split = false;
         for index in self.claims.live(slot)?.cursors.tenant_indexes() {
-            self.check_groups_of_tenant((slot, index), is_busy, now, may_isolate);
+            has_split |= self.check_isolated_tenant((slot, index), is_busy, now);
+        }
+        if has_split {
+            self.make_room_in_progress(slot, 0, now);
+            self.share_with_isolated(slot, now);
         }
         let (live, ranges_max) = (self.claims.live(slot)?, self.claims.ranges_max());
         // While workers are busy, a claim may read much less far ahead than its budget allows.
@@ -84,43 +94,125 @@ impl Chains {
         let has_many = live.cursors.indexes().len() >= GROUPS_MIN;
         let is_candidate = |(id, (records, chains)): &(u32, (u64, Vec<u32>))| {
             let is_wide = chains.len() >= GROUPS_MIN || has_many && chains.len() > 1;
-            *records >= least
-                && (is_wide || tenants.state(*id) != TenantState::Active)
-                && may_isolate(&self.scope_of(chains[0]))
+            let allowed = || chains.iter().filter(|it| may_isolate(&self.scope_of(**it))).count();
+            match tenants.state(*id) {
+                TenantState::Paused | TenantState::CircuitOpen if !is_busy => *records >= 2,
+                TenantState::Active => {
+                    // Many small tenants that cannot run fill a claim as one large one does.
+                    let is_stuck = !is_busy && !tenants.has_ready(*id) && live.limit.is_unlimited();
+                    // Most of its groups may be about to be parked.
+                    (*records >= least || is_stuck) && is_wide && 2 * allowed() > chains.len()
+                }
+                _ => *records >= least,
+            }
         };
         let mut all: Vec<_> = all.into_iter().filter(is_candidate).collect();
+        // Under a size limit, stuck groups take more of the progress in a tenant's cursor than in the window. So their
+        // tenant is isolated last, and only if the claim cannot be read otherwise.
+        let is_cheap = |(id, (_, chains)): &(u32, (u64, Vec<u32>))| {
+            live.limit.is_unlimited() || tenants.has_ready(*id) && !self.gets_stuck(*id, chains)
+        };
+        let cheap = all.iter().filter(|it| is_cheap(it));
+        let is_read = live.stall(self.claims.ranges_max()).is_none()
+            && live.limit.fits(2 * live.window.ranges(), live.window.span());
+        if is_read || cheap.map(|(_, (records, _))| records).sum::<u64>() >= held.div_ceil(4) {
+            all.retain(is_cheap);
+        }
         all.sort_by_key(|(_, (records, _))| Reverse(*records));
         // Isolating some of many equal tenants would only let the rest fill the claim.
         let excluded = all.get(room).map_or(0, |(_, (records, _))| records * 4);
-        let least = all.first().map_or(0, |(_, (most, _))| most / 16).max(excluded);
+        let frees_enough = |least: &u64| {
+            let sizes = all.iter().map(|(_, (records, _))| *records);
+            sizes.filter(|records| records >= least).sum::<u64>() >= held / 8
+        };
+        // The small ones stay, unless the large ones free too little.
+        let large = all.first().map_or(0, |(_, (most, _))| most / 16).max(excluded);
+        let Some(least) = [large, excluded].into_iter().find(frees_enough) else {
+            return Vec::new();
+        };
         all.retain(|(_, (records, _))| *records >= least);
-        if all.iter().map(|(_, (records, _))| records).sum::<u64>() < held / 8 {
-            all.clear();
-        }
         all.into_iter().map(|(id, (_, chains))| (id, chains)).collect()
     }
 
-    /// Isolates the long groups that keep a tenant's other groups from being read.
-    fn check_groups_of_tenant(
+    /// Whether several of these chains are postponed, blocked or waiting to retry, although their tenant runs.
+    fn gets_stuck(&self, tenant: u32, chains: &[u32]) -> bool {
+        let is_stuck = |chain: &&u32| {
+            matches!(self.groups.get(**chain).state, State::BackingOff | State::Waiting)
+        };
+        let state = self.tenants.as_ref().map(|it| it.state(tenant));
+        matches!(state, Some(TenantState::Active | TenantState::Limited))
+            && chains.iter().filter(is_stuck).count() >= GROUPS_MIN
+    }
+
+    /// Lets a tenant read past the records that fill its room and cannot run: its long groups get cursors of their
+    /// own, or it asks for a [loan](super::loans). Returns true in the first case.
+    fn check_isolated_tenant(
         &mut self,
         (slot, index): (u32, u32),
         is_busy: bool,
         now: Nanos,
-        may_isolate: &dyn Fn(&Scope) -> bool,
-    ) -> Option<()> {
-        let live = self.claims.live(slot).filter(|live| live.cursors.is_tenant_full(index))?;
-        let (tenants, mut chains) = (self.tenants.as_ref()?, self.chains_of_tenant(slot, index));
-        let (id, held) = (tenants.of(*chains.first()?), live.cursors.held_by(index).records);
-        if matches!(tenants.state(id), TenantState::Paused | TenantState::CircuitOpen) {
-            return None;
+    ) -> bool {
+        let Some((live, tenants)) = self.claims.live(slot).zip(self.tenants.as_ref()) else {
+            return false;
+        };
+        let (held, before) = (live.cursors.held_by(index), live.cursors.loan(index));
+        let cursor = live.cursors.cursor(index);
+        let id = live.cursors.tenant_chains(index).next().map(|chain| tenants.of(chain));
+        let state = id.map_or(TenantState::Paused, |id| tenants.state(id));
+        let is_full = live.cursors.is_tenant_full(index) && state != TenantState::Paused;
+        let is_starved = is_full && id.is_some_and(|id| !tenants.has_untried(id));
+        let is_down = state == TenantState::CircuitOpen;
+        // A loan that is too small for its wish leaves the tenant with the records that it had at the last check.
+        let twice = held.plus(held);
+        let is_refused = is_starved && twice.minus(before.wanted).records == 0;
+        let least = match (is_starved, is_down) {
+            (true, _) if !is_busy || is_refused => Some(2),
+            // If all of its groups fail, cursors for them gain nothing. Each must have failed first.
+            (_, true) => None,
+            _ => Some((held.records / 8).max(2)).filter(|_| is_full),
+        };
+        let frees = (held.records / if is_refused { 16 } else { 4 }).max(1);
+        let chains = least.map(|least| self.long_groups((slot, index), least, frees));
+        let splits = chains
+            .is_some_and(|it| !it.is_empty() && self.isolate_in_tenant(slot, index, &it, now));
+        // Also after a split: with more room, the next one frees more groups.
+        let wanted = match is_starved || is_full && is_down && !splits {
+            true => twice,
+            false if state == TenantState::Paused => Budget::ZERO,
+            false => before.wanted.each(twice.plus(twice), u64::min),
+        };
+        let stuck = before.stuck.filter(|it| it.cursor == cursor);
+        let stuck = stuck.or_else(|| is_refused.then_some(Stuck { since: now, cursor }));
+        let stuck = stuck.filter(|_| is_full && !splits);
+        let is_down = is_down && wanted != Budget::ZERO;
+        if let Some(live) = self.claims.live_mut(slot) {
+            live.cursors.set_loan(index, Loan { wanted, is_down, stuck, ..before });
         }
-        let is_starved = !is_busy && !tenants.has_ready(id);
-        let least = if is_starved { 2 } else { (held / 8).max(2) };
+        // The next check finds out whether the wish was met.
+        self.setbacks += u64::from(wanted != before.wanted);
+        splits
+    }
+
+    /// A tenant's chains of at least `least` records, ascending; none unless they have `total` records and there is
+    /// room for their cursors.
+    fn long_groups(&self, (slot, index): (u32, u32), least: u64, total: u64) -> Vec<u32> {
+        let Some(live) = self.claims.live(slot) else { return Vec::new() };
         let len = |chain: &u32| u64::from(self.groups.get(*chain).len);
-        chains.retain(|chain| len(chain) >= least && may_isolate(&self.scope_of(*chain)));
-        // If all of a tenant's groups fail, they must leave room for the cursors of other tenants.
-        let has_room = live.cursors.group_count() + 2 * chains.len() <= self.isolation_room(slot);
-        let frees = chains.iter().map(len).sum::<u64>() >= (held / 4).max(1);
-        (has_room && frees && self.isolate_in_tenant(slot, index, &chains, now)).then_some(())
+        let mut chains: Vec<_> =
+            live.cursors.tenant_chains(index).filter(|it| len(it) >= least).collect();
+        let records = chains.len() as u64;
+        chains.sort_unstable();
+        chains.dedup();
+        // They must leave room for the cursors of other tenants.
+        let room = self.isolation_room(slot);
+        let fits = if live.limit.is_unlimited() {
+            let left = (self.claims.pool().isolated() as usize + chains.len()).div_ceil(8);
+            chains.len() + left <= room
+        } else {
+            live.cursors.group_count() + chains.len() <= live.limit.cursors_in_tenants_max()
+        };
+        // Under a size limit the parts of the tenants then shrink, which makes room for the rest.
+        chains.truncate(if fits && records >= total { room } else { 0 });
+        chains
     }
 }

@@ -19,6 +19,17 @@ impl Chains {
             .then(|| live.window.watermark()..live.window.fetch_position())
     }
 
+    /// The offsets below the fetch position at which a later progress may have a range start or end, or its `next`
+    /// while the lowest cursor does not move.
+    pub(crate) fn progress_edges(&self, claim: Claim) -> Vec<Offset> {
+        let live = self.claims.find_live(claim).and_then(|slot| self.claims.live(slot));
+        let Some(live) = live else { return Vec::new() };
+        let unfinished = live.window.slots().map(|slot| live.window.offset(slot));
+        let ranges = unfinished.map(|at| (at, at.after())).chain(live.cursors.kept().iter());
+        let lowest = live.cursors.indexes().map(|index| live.cursors.head(index)).min();
+        ranges.flat_map(<[Offset; 2]>::from).chain(lowest).collect()
+    }
+
     /// Isolates the groups that have unfinished records below `end`, so that the progress of the others passes it. That
     /// needs all of them, so it isolates none if one cannot be or does not lag.
     pub(crate) fn isolate_below(

@@ -96,6 +96,10 @@ impl Disk for QuotaDisk {
         self.disk.is_real()
     }
 
+    fn is_linked(&self, path: &Path) -> bool {
+        self.disk.is_linked(path)
+    }
+
     fn kind(&self, path: &Path) -> io::Result<Kind> {
         self.disk.kind(path)
     }

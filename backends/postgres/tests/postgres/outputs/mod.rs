@@ -198,3 +198,34 @@ async fn logs_of_another_database_or_schema_are_refused_at_build_but_get_outputs
     eventually("all is committed", async || source.lag("copy").await.unwrap() == [0, 0]).await;
     assert_copied(&far, 50).await;
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn handles_that_have_not_seen_a_resize_keep_order_and_find_letters() {
+    let db = database().await;
+    let source = PostgresLog::open(&db.pool, "orders").partitions(4).await.unwrap();
+    let (stale_copies, stale_parked) =
+        (open(&db.pool, "copies").await, open(&db.pool, "parked").await);
+    let operator = Letters::new(open(&db.pool, "parked").await);
+    let (copies, parked) = (open(&db.pool, "copies").await, open(&db.pool, "parked").await);
+    futures::future::try_join(copies.resize(4), parked.resize(4)).await.unwrap();
+    let run = async |copies: &PostgresLog, parked: &PostgresLog| {
+        let output = Output::new(copies.clone());
+        let builder = source.subscribe("copy").on_exhausted(Policy::park(parked.clone()));
+        let handler = async |turn: Turn| {
+            let number: u32 = str::from_utf8(turn.payload()).unwrap().parse().unwrap();
+            match number / 20 == 1 && !turn.is_redriven() {
+                true => Err(Failure::permanent("no such account")),
+                false => copy(&turn, &output),
+            }
+        };
+        builder.output(&output).until_end().run_local(handler).await.unwrap();
+    };
+    commit(&db.pool, &source, numbered(0..40)).await;
+    run(&copies, &parked).await;
+    commit(&db.pool, &source, numbered(40..60)).await;
+    run(&stale_copies, &stale_parked).await;
+    assert_eq!(operator.redrive_all().await.unwrap(), 40);
+    run(&stale_copies, &stale_parked).await;
+    assert_copied(&copies, 60).await;
+}

@@ -48,7 +48,8 @@ impl ConsumerBuilder {
     /// [`build`](Self::build) refuses other logs, a custom [`store`](Self::store) or [`executor`](Self::executor), and a
     /// consumer without outputs. Where another consumer would report
     /// [`IsolationDiscarded`](crate::Warning::IsolationDiscarded) and repeat records, this one stops with
-    /// [`Mismatch`](crate::ErrorKind::Mismatch).
+    /// [`Mismatch`](crate::ErrorKind::Mismatch). So set [`trust_function_names`](Self::trust_function_names) for a
+    /// compacted source, and keep an [overflow log](Self::progress_overflow) for longer than any downtime.
     pub const fn exactly_once(mut self) -> Self {
         self.options.exactly_once = true;
         self

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use futures::FutureExt;
 
+use super::rewind::{Cause, discard};
+use crate::consumer::config::Options;
 use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -17,10 +19,6 @@ use crate::types::{
 };
 use crate::{Error, ErrorKind};
 
-const CHANGED: &str = "the `ordering_key` or `tenant` function has changed but kept its name, or compaction has removed records";
-const CUT: &str = "retention has removed records that the checksum of their ordering keys covers";
-const UNVERIFIED: &str = "they lack a checksum of the ordering keys that covers their records";
-
 /// The keys of at most this many removed records are assumed, to complete a checksum.
 const ASSUMED_MAX: u64 = 1 << 20;
 
@@ -32,17 +30,24 @@ pub(super) async fn check(
     wanted: impl Fn() -> bool + Sync,
 ) -> Result<(Progress, Option<KeyHistory>), Error> {
     let (options, digest) = (engine.options(), progress.key_digest());
-    let mut progress = check_settings(engine, partition, &progress.with_key_digest(None))?;
-    if let Some(isolated) = progress.isolated().filter(|_| options.checks_keys()) {
-        let digest = digest.filter(|digest| reaches_end(digest, &progress, &isolated));
-        let waits = |error| Warning::ClaimWaits { partition, error };
-        let verify = || verify(engine, partition, (&progress, &isolated), digest, &wanted).boxed();
-        match retry(engine, &wanted, waits, verify).await? {
-            Ok(keys) => return Ok((progress, Some(keys))),
-            Err(why) => progress = discard(engine, partition, &progress, why)?,
+    let progress = progress.with_key_digest(None);
+    // A writer that does not know the cursors has made them void, and has repeated the records.
+    let Some(isolated) = progress.isolated() else { return Ok((progress.without_cursors(), None)) };
+    let checked = match check_settings(options, &progress, &isolated) {
+        Ok(()) if options.checks_keys() => {
+            let digest = digest.filter(|digest| reaches_end(digest, &progress, &isolated));
+            let waits = |error| Warning::ClaimWaits { partition, error };
+            let verify = || {
+                verify(engine, partition, (&progress, &isolated), digest.as_ref(), &wanted).boxed()
+            };
+            retry(engine, &wanted, waits, verify).await?.map(Some)
         }
+        checked => checked.map(|()| None),
+    };
+    match checked {
+        Ok(keys) => Ok((progress, keys)),
+        Err(cause) => Ok((discard(engine, partition, &progress, cause, &wanted).await?, None)),
     }
-    Ok((progress, None))
 }
 
 /// Adds the keys of the records that dead letters have added to the progress, so that its next digest covers them.
@@ -58,52 +63,30 @@ pub(super) async fn extend(
         let from = keys.end().max(offset_at(Position::Earliest).await?.unwrap_or_default());
         let to = progress.end().min(offset_at(Position::End).await?.unwrap_or_default());
         let mut keys = keys.clone();
-        read_keys(engine, partition, from..to, &mut keys, &wanted).await.map(|()| keys)
+        read_keys(engine, partition, from..to, &mut keys, &wanted).await.map(|_| keys)
     };
     let waits = |error| Warning::ClaimWaits { partition, error };
     retry(engine, &wanted, waits, || read().boxed()).await
 }
 
-/// Returns the progress from which the records repeat. Fails if that would commit their outputs again.
-pub(super) fn discard(
-    engine: &Engine,
-    partition: PartitionId,
-    progress: &Progress,
-    why: &'static str,
-) -> Result<Progress, Error> {
-    if engine.options().exactly_once {
-        let error = engine.config.error(ErrorKind::Mismatch).in_partition(partition);
-        return Err(error.at_offset(progress.next).with_hint(format!(
-            "the cursors of isolated keys cannot be used, because {why}; continuing would repeat outputs; restore \
-             the previous settings, or accept the repeats with a seek to this offset"
-        )));
-    }
-    engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    // The cursors still say which retired letters have been replayed.
-    Ok(progress.for_repeat().with_left_by_seek(Some(progress)))
-}
-
+/// Why the consumer's settings rule out these cursors, if they do.
 fn check_settings(
-    engine: &Engine,
-    partition: PartitionId,
+    options: &Options,
     progress: &Progress,
-) -> Result<Progress, Error> {
-    // A writer that does not know the cursors has made them void, and has repeated the records.
-    let Some(isolated) = progress.isolated() else { return Ok(progress.without_cursors()) };
-    let options = engine.options();
-    let why = if options.isolated_groups_max == 0 {
-        "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
-    } else if !options.can_use(&isolated) {
-        "they were written under another rule for assigning records to groups or tenants"
+    isolated: &IsolatedProgress,
+) -> Result<(), Cause> {
+    if options.isolated_groups_max == 0 {
+        Err(Cause::NoIsolation)
+    } else if !options.can_use(isolated) {
+        Err(Cause::OtherRule)
     } else if options.progress_bytes_max.is_some_and(|max| {
         isolated.bytes_max() > IsolatedProgress::part_of(max)
             || progress.done.covered() > progress.skipped().len() as u64
     }) {
-        "they were written under a higher size limit of the progress"
+        Err(Cause::SizeLimit)
     } else {
-        return Ok(progress.clone());
-    };
-    discard(engine, partition, progress, why)
+        Ok(())
+    }
 }
 
 /// Whether only records that are finished in any group count as finished beyond the digest. An earlier version does
@@ -125,58 +108,89 @@ async fn verify(
     engine: &Engine,
     partition: PartitionId,
     (progress, isolated): (&Progress, &IsolatedProgress),
-    digest: Option<KeyDigest>,
+    digest: Option<&KeyDigest>,
     wanted: &(impl Fn() -> bool + Sync),
-) -> Result<Result<KeyHistory, &'static str>, Error> {
-    if engine.options().extractor.is_some()
-        && !witnesses_match(engine, partition, &isolated.cursors).await?
+) -> Result<Result<KeyHistory, Cause>, Error> {
+    let options = engine.options();
+    if options.extractor.is_some() && !witnesses_match(engine, partition, &isolated.cursors).await?
     {
-        return Ok(Err(CHANGED));
+        return Ok(Err(Cause::Changed));
     }
     let (log, number) = (&*engine.log(partition), partition.partition);
     let earliest = log.end(number, Position::Earliest).await?.unwrap_or_default();
     let end = log.end(number, Position::End).await?.unwrap_or_default();
-    let Some(digest) = digest.filter(|it| it.to <= end && it.from <= progress.next.max(earliest))
-    else {
-        return Ok(Err(UNVERIFIED));
-    };
-    // No record that is left counts as finished, or `out_of_range` would skip all of them without the cursors.
-    let is_harmless = digest.to <= earliest
-        || progress.next < earliest && engine.options().out_of_range == OutOfRange::Latest;
-    let from = digest.from.max(earliest);
-    let mut keys = KeyHistory::new(if is_harmless { from } else { digest.from })
-        .with_tenants(engine.options().tenant.as_ref());
-    if !is_harmless && digest.from < from {
-        if from.get() - digest.from.get() > ASSUMED_MAX {
-            return Ok(Err(CUT));
-        }
-        // A backlog often begins with a burst of one group. If the removed records were others, the sums differ.
-        let key = |stored: &Stored| engine.config.rekeyed(&stored.record).key().cloned();
-        let (first, _) = read_offsets(log, number, &[from].into(), key).await?;
-        keys.assume(first.get(&from).and_then(Option::as_ref), from);
+    let digest = digest.filter(|it| it.to <= end && it.from <= progress.next.max(earliest));
+    // The cursors of record keys depend on no function. The keys are still read, for the next digest.
+    let needs_proof = options.extractor.is_some() || !isolated.tenants.is_empty();
+    if digest.is_none() && needs_proof && !options.trusts_names {
+        return Ok(Err(Cause::Unverified));
     }
-    read_keys(engine, partition, from..digest.to, &mut keys, wanted).await?;
-    if !is_harmless && keys.digest(digest.from) != digest {
-        return Ok(Err(if digest.from < from { CUT } else { CHANGED }));
+    let (from, to) = digest.map_or_else(|| (progress.next, progress.end()), |it| (it.from, it.to));
+    let offsets = from.max(earliest)..to.min(end);
+    let finished = digest.and_then(|it| it.unfinished.as_ref()).map(|it| it.finished.clone());
+    let mut keys = KeyHistory::new(offsets.start).with_tenants(options.tenant.as_ref()).resuming(
+        progress,
+        finished.unwrap_or_default(),
+        options.budget.records,
+    );
+    let records = read_keys(engine, partition, offsets.clone(), &mut keys, wanted).await?;
+    // No record that is left counts as finished, or `out_of_range` would skip all of them without the cursors.
+    let is_harmless =
+        to <= earliest || progress.next < earliest && options.out_of_range == OutOfRange::Latest;
+    if let Some(digest) = digest.filter(|it| needs_proof && !is_harmless && !keys.confirms(it)) {
+        let cause = if from < earliest {
+            let is_burst = confirms_burst(engine, partition, &keys, digest, earliest).await?;
+            (!is_burst).then_some(Cause::Cut)
+        } else if records == to.get() - from.get() {
+            Some(Cause::Changed)
+        } else if log.cleanup_policy().compacts {
+            Some(Cause::Compacted)
+        } else {
+            Some(Cause::ChangedOrRemoved)
+        };
+        if let Some(cause) = cause.filter(|it| *it == Cause::Changed || !options.trusts_names) {
+            return Ok(Err(cause));
+        }
     }
     // A skip may have moved the start of the claim's reader.
-    let rest = digest.to.max(from)..isolated.others.next.min(end);
+    let rest = offsets.end.max(offsets.start)..isolated.others.next.min(end);
     read_keys(engine, partition, rest, &mut keys, wanted).await?;
     Ok(Ok(keys))
 }
 
+/// Whether the digest matches if the records below `earliest` had the key of the record there. A backlog often begins
+/// with a burst of one group.
+async fn confirms_burst(
+    engine: &Engine,
+    partition: PartitionId,
+    keys: &KeyHistory,
+    digest: &KeyDigest,
+    earliest: Offset,
+) -> Result<bool, Error> {
+    if earliest.get() - digest.from.get() > ASSUMED_MAX {
+        return Ok(false);
+    }
+    let key = |stored: &Stored| engine.config.rekeyed(&stored.record).key().cloned();
+    let (first, _) =
+        read_offsets(&*engine.log(partition), partition.partition, &[earliest].into(), key).await?;
+    Ok(keys.confirms_assuming(digest, first.get(&earliest).and_then(Option::as_ref)))
+}
+
+/// Returns the number of records.
 async fn read_keys(
     engine: &Engine,
     partition: PartitionId,
     offsets: Range<Offset>,
     keys: &mut KeyHistory,
     wanted: &(impl Fn() -> bool + Sync),
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     let (log, mut spans) = (&*engine.log(partition), [(partition.partition, offsets)].into());
+    let mut records = 0;
     while let Some(chunks) = read_next(log, &mut spans).await.map_err(retry_if_trimmed)? {
         for mut chunk in chunks {
+            records += chunk.records.len() as u64;
             engine.config.rekey(&mut chunk.records);
-            keys.add(&chunk.records, chunk.next);
+            keys.add(&chunk.records, chunk.next, Vec::new);
         }
         if !wanted() {
             return Err(engine.config.error(ErrorKind::Fenced).in_partition(partition));
@@ -184,7 +198,7 @@ async fn read_keys(
         // A log that answers at once must not keep the other partitions from running.
         yield_now().await;
     }
-    Ok(())
+    Ok(records)
 }
 
 fn retry_if_trimmed(error: Error) -> Error {

@@ -2,16 +2,13 @@
 
 use futures::FutureExt;
 
-use super::cursors::discard;
+use super::rewind::{Cause, discard};
 use crate::Error;
 use crate::consumer::driver::overflow::follow;
 use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::types::{PartitionId, Progress};
-
-pub(super) const OUTDATED: &str =
-    "a member has finished dead letters since, and ended before its first commit";
 
 /// Returns progress without a pointer. `is_outdated`: dead letters have been finished since it was committed.
 pub(super) async fn restore(
@@ -26,19 +23,19 @@ pub(super) async fn restore(
         let whole = retry(engine, &wanted, waits, || follow(engine, &left).boxed()).await?;
         return Ok(stored.with_left_by_seek(Some(whole.as_ref().unwrap_or(&left))));
     }
-    let why = if stored.overflow().is_none() {
+    let cause = if stored.overflow().is_none() {
         return Ok(stored);
     } else if engine.options().progress_overflow.is_none() {
-        "they are in an overflow log, and this consumer uses no `progress_overflow`"
+        Cause::NoOverflowLog
     } else {
         match retry(engine, &wanted, waits, || follow(engine, &stored).boxed()).await? {
             Some(whole) if is_outdated => {
-                let plain = discard(engine, partition, &stored, OUTDATED)?;
+                let plain = discard(engine, partition, &stored, Cause::Outdated, &wanted).await?;
                 return Ok(plain.with_left_by_seek(Some(&whole)));
             }
             Some(whole) => return Ok(whole),
-            None => "the overflow log no longer has them; check its retention",
+            None => Cause::OverflowLost,
         }
     };
-    discard(engine, partition, &stored, why)
+    discard(engine, partition, &stored, cause, &wanted).await
 }

@@ -11,15 +11,15 @@ use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
-    ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution,
-    Retired, Uncovered, append_one, end_of, finished_records, read_next, resolve, restore_skipped,
-    retire, retry_if_trimmed, unfinished_letters,
+    ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Renames,
+    Resolution, Retired, Uncovered, append_one, end_of, finished_records, read_next, resolve,
+    restore_skipped, retire, retry_if_trimmed, unfinished_letters,
 };
 use crate::log::{Batch, CleanupPolicy, Position};
 use crate::membership::OutOfRange;
 use crate::store::Key;
 use crate::types::{
-    Checkpoint, Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay,
+    Checkpoint, Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Record, Replay,
 };
 use crate::{Error, ErrorKind};
 
@@ -106,12 +106,13 @@ async fn load_index(
         Some(target) => target,
         None => retry(engine, wanted, refused, || loader.locate(key).boxed()).await?,
     };
-    let write = |control: &ControlRecord| {
-        let record = control.write(key);
+    let append = |record: Record| {
         retry(engine, wanted, refused, move || append_one(log, target, record.clone()).boxed())
     };
+    let write = |control: &ControlRecord| append(control.write(key));
     // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
-    let claimed = write(&ControlRecord::Claimed { epoch }).await?;
+    let claimed =
+        append(Renames::announce(ControlRecord::Claimed { epoch }.write(key), source)).await?;
     let config = Arc::clone(&engine.config);
     let mut request = LoadRequest {
         key: Arc::clone(key),

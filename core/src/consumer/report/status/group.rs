@@ -125,6 +125,8 @@ pub enum GroupCondition {
     /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget, or need 128
     /// round trips.
     OutputsFull,
+    /// It waits while the consumer looks for a record that [crashes the process](crate::Warning::CrashLoop).
+    CrashGuard,
 }
 
 impl GroupStatus {
@@ -178,6 +180,7 @@ impl From<GroupState> for GroupCondition {
             GroupState::AtBarrier(_) => Self::AtBarrier,
             GroupState::Redriving => Self::Redriving,
             GroupState::Suspect => Self::Suspect,
+            GroupState::CrashGuard => Self::CrashGuard,
             GroupState::Postponed { .. } => Self::Postponed,
             GroupState::Delayed { .. } => Self::Delayed,
             GroupState::TenantLimit => Self::TenantLimit,
@@ -214,6 +217,7 @@ impl fmt::Display for GroupCondition {
             Self::AtBarrier => "waiting at a barrier",
             Self::BehindTransaction => "waiting behind an open transaction",
             Self::Suspect => "waiting to run alone after a crash",
+            Self::CrashGuard => "waiting for crash-loop detection",
         })
     }
 }

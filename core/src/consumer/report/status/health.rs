@@ -13,7 +13,7 @@ pub struct Health {
     pub live: bool,
     /// Whether it processes records, or is on standby. A stuck group does not change it.
     pub ready: bool,
-    /// The reasons why it is not ready, and [`PartitionsBlocked`](HealthProblem::PartitionsBlocked).
+    /// The reasons why it is not ready, and the problems that leave it ready.
     pub problems: Vec<HealthProblem>,
 }
 
@@ -54,7 +54,8 @@ pub enum HealthProblem {
     /// [`Warning::PartitionsUnread`](crate::Warning::PartitionsUnread).
     PartitionsUnread,
     /// More groups lag than can be [isolated](crate::ConsumerBuilder::isolated_groups_max), so newer records wait for
-    /// them. The consumer stays ready, because another member would have the same problem.
+    /// them, or so many are stuck in a redrive that no other can be redriven. The consumer stays ready, because another
+    /// member would have the same problem.
     #[non_exhaustive]
     PartitionsBlocked {
         /// How many partitions of this member are affected.
@@ -62,20 +63,46 @@ pub enum HealthProblem {
         /// What helps.
         remedy: &'static str,
     },
+    /// It looks for a record that [crashes the process](crate::Warning::CrashLoop), so some records run more slowly.
+    /// The consumer stays ready.
+    #[non_exhaustive]
+    CrashGuard {
+        /// How many partitions of this member are affected.
+        partitions: usize,
+    },
+    /// For a minute, no turn has started or a full partition has not been read, although a worker is free and records
+    /// wait that no pause, limit, delay or failure of their own explains. The consumer stays ready.
+    #[non_exhaustive]
+    Stalled {
+        /// What holds them. The wording is not stable.
+        cause: String,
+    },
 }
 
 impl Health {
     pub(crate) fn of(problems: Vec<HealthProblem>) -> Self {
         let is_fatal =
             |it| matches!(it, &HealthProblem::Stopped { .. } | &HealthProblem::NotPolled);
-        let ready = problems.iter().all(|it| matches!(it, HealthProblem::PartitionsBlocked { .. }));
+        let ready = problems.iter().all(HealthProblem::leaves_ready);
         Self { live: !problems.iter().any(is_fatal), ready, problems }
     }
 }
 
 impl HealthProblem {
+    const fn leaves_ready(&self) -> bool {
+        matches!(
+            self,
+            Self::PartitionsBlocked { .. } | Self::CrashGuard { .. } | Self::Stalled { .. }
+        )
+    }
+
     pub(crate) const fn blocked(partitions: usize) -> Self {
         Self::PartitionsBlocked { partitions, remedy: ISOLATION_REMEDIES }
+    }
+
+    pub(crate) const fn redrives_blocked(partitions: usize) -> Self {
+        let remedy = "their redrives wait for keys that are stuck in theirs; fix or discard those";
+        Self::PartitionsBlocked { partitions, remedy }
     }
 }
 
@@ -86,6 +113,15 @@ impl fmt::Display for HealthProblem {
             Self::Stopped { error: Some(error) } => return write!(f, "stopped: {error}"),
             Self::PartitionsBlocked { partitions, remedy } => {
                 return write!(f, "lagging keys block {partitions} of its partitions; {remedy}");
+            }
+            Self::CrashGuard { partitions } => {
+                return write!(f, "crash-loop detection slows {partitions} of its partitions");
+            }
+            Self::Stalled { cause } => {
+                return write!(
+                    f,
+                    "records have waited for a minute while workers are free: {cause}"
+                );
             }
             Self::Stopped { error: None } => "stopped",
             Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",

@@ -1,8 +1,9 @@
 //! The state of the circuit breaker. [`CircuitBreaker`] describes its behaviour.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use super::probes::{Near, Place, Probes, place_of};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
 use crate::executor::{Scope, Turn, TurnId};
@@ -12,8 +13,7 @@ use crate::types::{Claim, GroupKey, LogId, Offset, Partition, PartitionId};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Duration = Duration::from_secs(5);
-/// With tenants, it takes this many times `min_groups` failing tenants. An open breaker stops the reader, so fewer
-/// get breakers of their own.
+/// With tenants, it takes this many times `min_groups` failing tenants. Fewer are probed each by itself.
 const TENANTS_FACTOR: usize = 10;
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -26,19 +26,17 @@ pub(super) struct Breaker {
     /// The running turns of such records.
     retrying: HashSet<TurnId>,
     open: Option<Open>,
-    /// Turns that wait for a probe, oldest first.
-    untried: VecDeque<Turn>,
-    failed: VecDeque<Turn>,
+    waiting: Probes,
 }
 
 struct Open {
     next_probe: Instant,
-    /// Whether the next timed probe takes the oldest untried turn instead of the newest.
-    oldest_next: bool,
     /// Probes that are back in the executor, and may start when it yields them.
     chosen: HashSet<(Claim, Offset)>,
+    /// The running probes.
+    running: HashMap<TurnId, Place>,
     /// Probes that may be chosen without waiting for `next_probe`.
-    permits: usize,
+    permits: Vec<Near>,
     successes: usize,
     first_success: Option<Instant>,
     /// The latest failure.
@@ -66,15 +64,13 @@ pub(crate) enum Probe {
 
 impl Breaker {
     pub(super) fn new(config: CircuitBreaker) -> Self {
-        let (evidence, untried, failed) = Default::default();
         Self {
             config,
-            evidence,
+            evidence: VecDeque::new(),
             excused: HashSet::new(),
             retrying: HashSet::new(),
             open: None,
-            untried,
-            failed,
+            waiting: Probes::default(),
         }
     }
 
@@ -103,7 +99,7 @@ impl Breaker {
 
     /// Whether so many tenants fail that their failures are no attempts.
     pub(super) fn do_many_fail(&self) -> bool {
-        self.evidence.len() >= self.config.min_groups
+        self.is_open() || self.evidence.len() >= self.config.min_groups
     }
 
     /// The failure of this record was no attempt.
@@ -154,13 +150,12 @@ impl Breaker {
         self.evidence.clear();
         self.excused.insert(record);
         let next_probe = later(now, self.config.probe_every);
-        let (permits, successes) = (0, 0);
         self.open = Some(Open {
             next_probe,
             chosen: HashSet::new(),
-            oldest_next: false,
-            permits,
-            successes,
+            running: HashMap::new(),
+            permits: Vec::new(),
+            successes: 0,
             first_success: None,
             error: String::new(),
         });
@@ -169,17 +164,20 @@ impl Breaker {
 
     /// A turn has succeeded. Returns true if that closed the breaker.
     #[inline]
-    pub(super) fn succeeded(&mut self, concurrency: usize, now: Instant) -> bool {
+    pub(super) fn succeeded(
+        &mut self,
+        concurrency: usize,
+        tenants_wait: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> bool {
         let Some(open) = &mut self.open else {
             self.evidence.pop_front();
             return false;
         };
-        // As in TCP slow start, the number of running turns doubles while they succeed.
-        open.permits += 2;
         open.successes += 1;
         let recovered = open.successes >= concurrency
             || now.saturating_duration_since(*open.first_success.get_or_insert(now)) >= RECOVERY
-            || (self.untried.is_empty() && self.failed.is_empty());
+            || (self.waiting.is_empty() && !tenants_wait());
         self.open.take_if(|_| recovered).is_some()
     }
 
@@ -189,41 +187,37 @@ impl Breaker {
         self.open.as_mut().is_none_or(|open| open.chosen.remove(&(turn.claim(), turn.offset())))
     }
 
-    /// Keeps a turn until it is chosen as a probe.
-    pub(super) fn defer(&mut self, turn: Turn) {
-        if turn.attempt() > 1 || self.excused.contains(&(turn.claim(), turn.offset())) {
-            self.failed.push_back(turn);
+    /// Keeps a turn until it is chosen as a probe. Those that have run before come last.
+    pub(super) fn defer(&mut self, turn: Turn, is_postponed: bool) {
+        if is_postponed
+            || turn.attempt() > 1
+            || self.excused.contains(&(turn.claim(), turn.offset()))
+        {
+            self.waiting.add_failed(turn);
         } else {
-            self.untried.push_back(turn);
+            self.waiting.add_untried(turn);
         }
     }
 
-    /// The newest untried turn is the most likely to be healthy: it has just arrived, or follows a success.
-    /// Every second timed probe takes the oldest instead, so that none starves.
     pub(super) fn probe(&mut self, now: Instant) -> Probe {
-        let is_empty = self.untried.is_empty() && self.failed.is_empty();
-        let Some(open) = self.open.as_mut().filter(|_| !is_empty) else { return Probe::Wait(None) };
-        let mut oldest = false;
-        if open.permits > 0 {
-            open.permits -= 1;
+        let Some(open) = self.open.as_mut().filter(|_| !self.waiting.is_empty()) else {
+            return Probe::Wait(None);
+        };
+        let turn = if let Some(near) = open.permits.pop() {
+            self.waiting.take_near(near)
         } else if now < open.next_probe {
             return Probe::Wait(Some(open.next_probe));
         } else {
             open.next_probe = later(now, self.config.probe_every);
-            oldest = open.oldest_next;
-            open.oldest_next = !oldest;
-        }
-        let untried = if oldest { self.untried.pop_front() } else { self.untried.pop_back() };
-        let Some(turn) = untried.or_else(|| self.failed.pop_front()) else {
-            return Probe::Wait(None);
+            self.waiting.take_timed()
         };
+        let Some(turn) = turn else { return Probe::Wait(None) };
         open.chosen.insert((turn.claim(), turn.offset()));
         Probe::Chosen(turn)
     }
 
-    /// Also frees the queues, which can be as long as the budget.
     pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = Turn> + use<> {
-        std::mem::take(&mut self.untried).into_iter().chain(std::mem::take(&mut self.failed))
+        self.waiting.take_all()
     }
 
     #[inline]
@@ -231,12 +225,23 @@ impl Breaker {
         if !self.excused.is_empty() && self.excused.remove(&(turn.claim(), turn.offset())) {
             self.retrying.insert(turn.id());
         }
+        if let Some(open) = &mut self.open {
+            open.running.insert(turn.id(), place_of(turn));
+        }
     }
 
     #[inline]
-    pub(super) fn ended(&mut self, id: TurnId) {
+    pub(super) fn ended(&mut self, id: TurnId, succeeded: bool) {
         if !self.retrying.is_empty() {
             self.retrying.remove(&id);
+        }
+        if let Some(open) = &mut self.open {
+            let place = open.running.remove(&id);
+            if succeeded {
+                // As in TCP slow start, the number of running turns doubles while they succeed.
+                let sides = |place| [Near::Below(place), Near::Above(place)];
+                open.permits.extend(place.map_or([Near::Anywhere; 2], sides));
+            }
         }
     }
 
@@ -262,6 +267,11 @@ mod tests {
         )
     }
 
+    fn succeed(breaker: &mut Breaker, now: Instant) -> bool {
+        breaker.ended(turn(9, "good").id(), true);
+        breaker.succeeded(8, || false, now)
+    }
+
     fn probe(breaker: &mut Breaker, now: Instant) -> Option<u64> {
         match breaker.probe(now) {
             Probe::Chosen(turn) => Some(turn.offset().get()),
@@ -275,7 +285,7 @@ mod tests {
         for (offset, group) in (0..).zip(["a", "a", "a", "b"]) {
             assert_eq!(fail(&mut breaker, offset, group, now), Blame::Record);
         }
-        breaker.succeeded(8, now);
+        succeed(&mut breaker, now);
         let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
         assert_eq!(
             breaker.failed((&retry, None), retry.offset, &Failure::transient("bad"), now),
@@ -294,15 +304,15 @@ mod tests {
             breaker.failed((&first, None), first.offset, &Failure::unavailable("down"), now),
             Blame::NewOutage
         );
-        (0..5).for_each(|offset| breaker.defer(turn(offset, "any")));
+        (0..5).for_each(|offset| breaker.defer(turn(offset, "any"), false));
         let at = |seconds| now + Duration::from_secs(seconds);
         assert_eq!(
             [0, 1, 1, 2].map(|s| probe(&mut breaker, at(s))),
             [None, Some(4), None, Some(1)]
         );
-        assert!(!breaker.succeeded(8, at(2)));
+        assert!(!succeed(&mut breaker, at(2)));
         assert_eq!([2, 2, 2].map(|s| probe(&mut breaker, at(s))), [Some(3), Some(2), None]);
-        assert!(breaker.succeeded(8, at(7)) && !breaker.is_open());
+        assert!(succeed(&mut breaker, at(7)) && !breaker.is_open());
         assert_eq!(breaker.take_deferred().count(), 1);
     }
 }

@@ -2,6 +2,7 @@
 
 mod breaker;
 mod pauses;
+mod probes;
 mod rate;
 
 pub(crate) use breaker::{Blame, Probe};
@@ -36,6 +37,8 @@ pub(crate) struct Admission {
     /// The deferred turns of paused partitions and groups.
     paused_turns: Vec<Turn>,
     breaker: Option<Breaker>,
+    /// With tenants the breaker defers no turns: the executor holds back the tenants that have failed, and no others.
+    has_tenants: bool,
     /// Since when dead-letter writes have been at their limit.
     congested_since: Option<Instant>,
     /// When the driver must wake the workers, because a backoff ends or the gate opens.
@@ -51,6 +54,7 @@ impl Admission {
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
             breaker: options.circuit_breaker.map(Breaker::new),
+            has_tenants: options.tenant.is_some(),
             congested_since: None,
             wake_at: None,
         }
@@ -130,13 +134,13 @@ impl Admission {
     /// False if [`defers`](Self::defers) is `None` for every turn.
     #[inline]
     pub(super) fn may_defer(&self) -> bool {
-        self.pauses.has_any_scope() || self.is_circuit_open()
+        self.pauses.has_any_scope() || self.wait_of_all().is_some()
     }
 
     /// Why every group waits, while turns are still taken from the executor.
     #[inline]
     pub(super) fn wait_of_all(&self) -> Option<Wait> {
-        self.is_circuit_open().then_some(Wait::Circuit)
+        (self.is_circuit_open() && !self.has_tenants).then_some(Wait::Circuit)
     }
 
     /// Why the next turn of a group would not start.
@@ -153,12 +157,12 @@ impl Admission {
             let is_partition = self.is_partition_paused(turn.partition());
             return Some(if is_partition { Wait::Paused } else { Wait::GroupPaused });
         }
-        self.breaker.as_mut().is_some_and(|it| !it.admits(turn)).then_some(Wait::Circuit)
+        self.wait_of_all().filter(|_| self.breaker.as_mut().is_some_and(|it| !it.admits(turn)))
     }
 
-    pub(super) fn defer(&mut self, turn: Turn) {
+    pub(super) fn defer(&mut self, turn: Turn, is_postponed: bool) {
         match &mut self.breaker {
-            Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn),
+            Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn, is_postponed),
             _ => self.paused_turns.push(turn),
         }
     }
@@ -203,10 +207,16 @@ impl Admission {
 
     /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.
     #[inline]
-    pub(super) fn turn_ended(&mut self, id: TurnId, succeeded: bool, now: Instant) -> bool {
+    pub(super) fn turn_ended(
+        &mut self,
+        id: TurnId,
+        succeeded: bool,
+        tenants_wait: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> bool {
         let Some(breaker) = &mut self.breaker else { return false };
-        breaker.ended(id);
-        succeeded && breaker.succeeded(self.concurrency, now)
+        breaker.ended(id, succeeded);
+        succeeded && breaker.succeeded(self.concurrency, tenants_wait, now)
     }
 
     pub(super) fn release(&mut self, claim: Claim) {
@@ -303,7 +313,7 @@ mod tests {
         assert!(admission.set_paused(&partition, false));
         assert_eq!(admission.defers(&turn(1, "b")), None);
         assert_eq!(admission.defers(&turn(0, "a")), Some(Wait::GroupPaused));
-        admission.defer(turn(0, "a"));
+        admission.defer(turn(0, "a"), false);
         assert_eq!([(); 2].map(|()| admission.take_deferred().len()), [1, 0]);
     }
 

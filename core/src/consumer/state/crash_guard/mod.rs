@@ -1,10 +1,11 @@
 //! Finds records that crash the process, and passes them to the failure policy.
 //!
 //! ```text
-//!  claim after an unclean stop
-//!     └─> turns are marked, many per commit ─> run ─> finish: the mark is removed
-//!                                               └─> crash: the marked records are suspects
-//!     ┌─────────────────────────────────────────────────────────────────────────────┘
+//!  first unclean stop: the claim notes which records may have been running
+//!     └─> second, before those are finished
+//!            └─> they are marked, many per commit ─> run ─> finish: the mark is removed
+//!                                                     └─> crash: the marked records are suspects
+//!     ┌───────────────────────────────────────────────────────────────────────────────────┘
 //!     └─> a suspect is marked again ─> runs alone ─> finishes: the mark is removed
 //!                                          └─> crash: repeat, up to the limit; then the policy
 //! ```
@@ -13,111 +14,64 @@
 //! [steps](CrashGuard::step) say which may start, and marks are stored with the regular
 //! [snapshots](CrashGuard::snapshot). While it is [idle](CrashGuard::is_idle), turns bypass it.
 
+mod claim;
+mod kept;
+mod suspects;
+
+pub(super) use suspects::ISOLATION_MAX;
+
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
+use self::claim::{Disabled, Guarded, Limits, Released};
+use self::kept::{Kept, SLOW_AFTER};
+use self::suspects::{Advance, Others, Suspects};
 use crate::Error;
 use crate::executor::TurnId;
 use crate::runtime::later;
 use crate::types::{Checkpoint, Claim, Marks, Offset, PartitionId, Progress};
 
-/// The most records that are marked and run concurrently. After a crash they run one at a time.
-const MARKED_MAX: usize = 64;
-/// How long a suspect waits for other turns to end, and then how long it excludes them. The limit keeps a
-/// suspect that hangs from stopping the consumer.
-pub(super) const ISOLATION_MAX: Duration = Duration::from_secs(10);
+/// The most marked turns that wait or run, not counting slow ones. After a crash they run one at a time.
+const PLACES_MAX: usize = 64;
 
 pub(super) struct CrashGuard<T> {
-    /// A record that was running during this many crashes is not run again.
-    crashes_max: u32,
-    marked_max: usize,
-    /// The bytes reserved for marks in a store that limits the size of progress.
-    reserve: usize,
+    limits: Limits,
+    places: usize,
+    /// Stands in for the marks in the executor, so that it reserves their size.
+    placeholder: Bytes,
     claims: HashMap<PartitionId, Guarded>,
+    released: HashMap<PartitionId, Released>,
     /// The claims whose turns must be offered.
     active: HashSet<PartitionId>,
     /// Turns that may not start before their marks are durable.
-    waiting: VecDeque<Waiting<T>>,
+    waiting: VecDeque<Kept<T>>,
     /// Marked records that are running.
     running: HashMap<TurnId, Marked>,
-    suspect: Option<Suspect<T>>,
+    suspects: Suspects<T>,
+    /// No claim forgets its crashes before this time.
+    forget_at: Option<Instant>,
+    /// A snapshot has left out the marks of waiting turns, so they need another.
+    has_unmarked: bool,
+    /// The last step kept the executor's turns from starting.
+    is_holding: bool,
     /// The guard was disabled for a claim, and the workers have not been woken yet.
     disabled: bool,
-    /// Whether a marked record was the first unfinished one of its group.
-    marks_heads: bool,
-}
-
-/// A claimed partition.
-struct Guarded {
-    claim: Claim,
-    marks: Marks,
-    /// The stored progress, and whether it records that turns may be running.
-    durable: Progress,
-    open: bool,
-    /// Stands in for the marks in the executor, so that it reserves their size.
-    placeholder: Bytes,
-    unverified: Option<Unverified>,
-    /// Passed to the policy under this claim. If an operator releases such a record, it runs.
-    exhausted: HashSet<Offset>,
-    /// Snapshot numbers: the last taken, the last durable, and the last that a turn waits for.
-    made: u64,
-    acked: u64,
-    awaited: u64,
-    /// Whether the last snapshot records that turns may be running.
-    made_open: bool,
-}
-
-/// Records that may have been running when the last owner crashed.
-struct Unverified {
-    /// The end of the log at the claim.
-    below: Offset,
-    /// An upper bound for those that have not succeeded since.
-    left: u64,
-}
-
-struct Waiting<T> {
-    id: TurnId,
-    claim: Claim,
-    offset: Offset,
-    turn: T,
-    /// The number of the snapshot that has its mark.
-    ticket: Option<u64>,
 }
 
 struct Marked {
     claim: Claim,
     offset: Offset,
-    /// It ran for longer than its isolation, or than a suspect waited for it.
-    overran: bool,
+    slow_at: Instant,
 }
 
-/// A suspect that runs, or is about to run, with no other turn in the process.
-struct Suspect<T> {
-    id: TurnId,
-    claim: Claim,
-    offset: Offset,
-    /// `None` once it has started.
-    turn: Option<T>,
-    phase: Phase,
-    ticket: Option<u64>,
-}
-
+/// The turns outside the guard.
 #[derive(Clone, Copy)]
-enum Phase {
-    /// Waiting for other turns to end.
-    Draining {
-        until: Instant,
-    },
-    /// Waiting for its mark to be committed.
-    Marking,
-    Running {
-        until: Instant,
-    },
-    /// Waiting for the removal of its mark to be committed, so that the next crash is not counted against
-    /// it.
-    Unmarking,
+pub(super) struct Outside {
+    pub(super) running: usize,
+    /// Whether the executor is known to have a turn, or is expected to have a suspect soon.
+    pub(super) has_ready: bool,
 }
 
 /// The decision about a turn that the executor wants to run.
@@ -130,237 +84,240 @@ pub(super) enum Offered<T> {
     Exhausted(T, u32),
 }
 
-/// What to do now.
+/// What to do now. With a time, the next step is due then at the latest.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<T> {
     Start(T),
-    /// Nothing starts before a commit, the end of a turn, or this time.
+    /// Nothing starts before a commit or the end of a turn.
     Wait(Option<Instant>),
-    /// Nothing starts before a commit, which is due now.
+    /// Request a commit, and take the next step.
     Commit,
     /// Ask the executor.
-    Take,
+    Take(Option<Instant>),
 }
 
 impl<T> CrashGuard<T> {
     /// `attempts` is the number of crashes allowed per record, and at least two: the first is shared with
-    /// every record that ran beside it.
-    pub(super) fn new(attempts: u32, progress_bytes_max: Option<usize>, logs: usize) -> Self {
-        // Marks get a quarter of the progress. Earlier suspects can double their number.
-        let fits = progress_bytes_max.map_or(MARKED_MAX, |max| max / 4 / Marks::bytes_max(2, 0));
-        let marked_max = fits.clamp(1, MARKED_MAX);
+    /// every record that ran beside it. A member has up to `records_max` records in memory.
+    pub(super) fn new(
+        attempts: u32,
+        records_max: u64,
+        progress_bytes_max: Option<usize>,
+        logs: usize,
+    ) -> Self {
+        // Marks get a quarter of the progress.
+        let fits = progress_bytes_max.map_or(PLACES_MAX, |max| max / 4 / Marks::bytes_max(2, 0));
+        let largest_marks = 2 * fits.clamp(1, PLACES_MAX);
+        let suspects_bytes_max = Marks::suspects_bytes_max(largest_marks);
         // Checkpoints are usually far below their bound, which a very small store cannot afford.
         let checkpoints = (Checkpoint::BYTES_MAX * logs).min(progress_bytes_max.unwrap_or(0) / 8);
+        let reserve = Marks::bytes_max(largest_marks, logs) + checkpoints;
+        let crashes_max = attempts.max(2);
         Self {
-            crashes_max: attempts.max(2),
-            marked_max,
-            reserve: Marks::bytes_max(2 * marked_max, logs) + checkpoints,
+            limits: Limits { crashes_max, suspects_bytes_max, records_max, marks_heads: true },
+            // A mark usually takes two or three bytes. The rest is for slow turns and suspects.
+            places: (suspects_bytes_max / 6).clamp(1, PLACES_MAX),
+            placeholder: Bytes::from(vec![0; progress_bytes_max.map_or(0, |_| reserve)]),
             claims: HashMap::new(),
+            released: HashMap::new(),
             active: HashSet::new(),
             waiting: VecDeque::new(),
             running: HashMap::new(),
-            suspect: None,
+            suspects: Suspects::new(crashes_max),
+            forget_at: None,
+            has_unmarked: false,
+            is_holding: false,
             disabled: false,
-            marks_heads: true,
         }
     }
 
     /// Whether turns run the newest record of their group instead of the first.
-    pub(super) fn for_newest(self, keeps_newest: bool) -> Self {
-        Self { marks_heads: !keeps_newest, ..self }
+    pub(super) const fn for_newest(mut self, keeps_newest: bool) -> Self {
+        self.limits.marks_heads = !keeps_newest;
+        self
     }
 
     /// Whether turns may start without being offered.
     pub(super) fn is_idle(&self) -> bool {
-        self.active.is_empty() && self.waiting.is_empty() && self.suspect.is_none()
+        self.active.is_empty() && self.waiting.is_empty() && self.suspects.is_idle()
     }
 
     /// Whether a suspect needs the process-wide suspect lease.
     pub(super) const fn is_isolating(&self) -> bool {
-        match &self.suspect {
-            Some(suspect) => !matches!(suspect.phase, Phase::Draining { .. }),
-            None => false,
-        }
+        self.suspects.is_isolating()
     }
 
-    /// The turns that have not started, and whether each is the suspect.
+    /// The offset below which the partition's records are marked before they run.
+    pub(super) fn marks_below(&self, partition: PartitionId) -> Option<Offset> {
+        self.claims.get(&partition)?.marks_below()
+    }
+
+    /// The partitions in which it looks for a record that crashes the process.
+    pub(super) fn searched_partitions(&self) -> usize {
+        let marking = self.active.iter().copied().filter(|it| self.marks_below(*it).is_some());
+        let with_suspects = self.suspects.kept().map(|it| it.claim.partition);
+        marking.chain(with_suspects).collect::<HashSet<_>>().len()
+    }
+
+    /// Whether that search keeps ready turns from starting.
+    pub(super) fn is_holding(&self) -> bool {
+        self.is_holding && (self.is_isolating() || self.searched_partitions() > 0)
+    }
+
+    /// Whether it is about to choose a suspect, and others have not been offered yet.
+    pub(super) fn awaits_suspects(&self) -> bool {
+        let claims = self.active.iter().filter_map(|partition| self.claims.get(partition));
+        !self.suspects.is_idle()
+            && !self.is_isolating()
+            && claims.map(Guarded::suspects).sum::<usize>() > self.suspects.kept().count()
+    }
+
+    /// The turns that have not started, and whether each is a suspect.
     pub(super) fn kept(&self) -> impl DoubleEndedIterator<Item = (&T, bool)> {
-        let suspect = self.suspect.iter().filter_map(|it| Some((it.turn.as_ref()?, true)));
-        self.waiting.iter().map(|it| (&it.turn, false)).chain(suspect)
+        let suspects = self.suspects.kept().map(|it| (&it.turn, true));
+        self.waiting.iter().map(|it| (&it.turn, false)).chain(suspects)
     }
 
     /// Guards a new claim, and returns the progress for the executor. The caller must request a commit.
-    /// `end` is the end of the log; up to `records` were running or uncommitted when the last owner stopped.
+    /// `end` is the end of the log, if the last claim did not stop cleanly.
     pub(super) fn claimed(
         &mut self,
         claim: Claim,
         progress: &Progress,
         end: Option<Offset>,
-        records: u64,
-        limited: bool,
+        now: Instant,
     ) -> Result<Progress, Error> {
-        let mut marks = Marks::from_bytes(&progress.other_marks())?;
-        let is_finished = finished_in(progress, self.marks_heads);
-        marks.suspects.retain(|offset, _| !is_finished(*offset));
-        while marks.suspects.len() >= 2 * self.marked_max {
-            // After many crashes, forget the weakest suspects. They are marked again when they run.
-            let Some(least) = marks.suspects.iter().min_by_key(|(_, crashes)| **crashes) else {
-                break;
-            };
-            let least = *least.0;
-            marks.suspects.remove(&least);
+        let released = self.released.remove(&claim.partition);
+        let guarded = Guarded::new(claim, self.limits, (progress, end), released, now)?;
+        if guarded.has_suspect(Offset::ZERO, Offset::new(u64::MAX)) {
+            self.suspects.renew_exclusion();
         }
-        let open = marks.open;
-        let below = end.filter(|end| open && progress.next < *end);
-        marks.open = true;
-        let reserve = if limited { self.reserve } else { 0 };
-        let placeholder = Bytes::from(vec![0; reserve]);
-        let guarded = Guarded {
-            claim,
-            marks,
-            durable: progress.clone(),
-            open,
-            placeholder: placeholder.clone(),
-            unverified: below.map(|below| Unverified { below, left: records.max(1) }),
-            exhausted: HashSet::new(),
-            made: 0,
-            acked: 0,
-            // The first snapshot is always committed: it covers the dead letters of the last owner.
-            awaited: 1,
-            made_open: open,
-        };
+        self.forget_at = earliest(self.forget_at, guarded.forget_at());
         self.claims.insert(claim.partition, guarded);
         self.update_active(claim.partition);
-        Ok(progress.with_other_marks(&placeholder))
+        Ok(progress.with_other_marks(&self.placeholder))
     }
 
-    /// Decides about a turn of one record. Not called while [idle](Self::is_idle).
+    /// When to call [`forget`](Self::forget).
+    pub(super) const fn forget_at(&self) -> Option<Instant> {
+        self.forget_at
+    }
+
+    /// Lets the claims that have lasted long enough forget their crashes. The caller must request a commit.
+    pub(super) fn forget(&mut self, now: Instant) {
+        for guarded in self.claims.values_mut() {
+            if guarded.forget_at().is_some_and(|at| at <= now) {
+                guarded.forget();
+            }
+        }
+        self.active.retain(|partition| self.claims.get(partition).is_some_and(|it| !it.is_idle()));
+        self.forget_at = self.claims.values().filter_map(Guarded::forget_at).min();
+    }
+
+    /// Whether a turn with records from `first` to `last` must be offered with only its head, so that a crash
+    /// identifies the record.
+    pub(super) fn needs_head(&self, claim: Claim, first: Offset, last: Offset) -> bool {
+        let guarded = self.claims.get(&claim.partition);
+        guarded.is_some_and(|it| it.needs_commit(first) || it.has_suspect(first, last))
+    }
+
+    /// Decides about a turn. Not called while [idle](Self::is_idle).
     pub(super) fn offer(
         &mut self,
         (id, claim, offset): (TurnId, Claim, Offset),
         turn: T,
-        now: Instant,
     ) -> Offered<T> {
         let Some(guarded) = find(&mut self.claims, claim) else { return Offered::Start(turn) };
-        let crashes = guarded.marks.suspects.get(&offset).copied().unwrap_or(0);
-        if crashes >= self.crashes_max && guarded.exhausted.insert(offset) {
+        let crashes = guarded.crashes(offset);
+        if guarded.exhaust(offset) {
             return Offered::Exhausted(turn, crashes);
         }
+        let kept = Kept { id, claim, offset, turn, ticket: None };
         if crashes > 0 {
-            let phase = Phase::Draining { until: later(now, ISOLATION_MAX) };
-            self.suspect =
-                Some(Suspect { id, claim, offset, turn: Some(turn), phase, ticket: None });
-            return Offered::Kept;
+            self.suspects.push(kept, crashes);
+        } else if guarded.needs_commit(offset) || self.suspects.excludes() {
+            self.waiting.push_back(kept);
+        } else {
+            return Offered::Start(kept.turn);
         }
-        if guarded.open && !guarded.is_unverified(offset) {
-            return Offered::Start(turn);
-        }
-        self.waiting.push_back(Waiting { id, claim, offset, turn, ticket: None });
         Offered::Kept
     }
 
-    /// The next thing to do. `open` counts all open turns, including those kept here. `enter` takes the
-    /// suspect lease, or returns when its holder times out.
+    /// The next thing to do. `enter` takes the suspect lease, or returns when its holder times out.
     pub(super) fn step(
         &mut self,
         now: Instant,
-        open: usize,
+        outside: Outside,
         enter: impl FnOnce() -> Result<(), Instant>,
     ) -> Step<T> {
-        let durable =
-            |waiting: &Waiting<T>| is_durable(&self.claims, waiting.claim, waiting.ticket);
-        if let Some(at) = self.waiting.iter().position(durable)
-            && let Some(Waiting { id, claim, offset, turn, .. }) = self.waiting.remove(at)
+        self.is_holding = false;
+        let is_durable = |claim, ticket| is_durable(&self.claims, claim, ticket);
+        if let Some(at) = self.waiting.iter().position(|it| is_durable(it.claim, it.ticket))
+            && let Some(kept) = self.waiting.remove(at)
         {
-            self.begins(id, claim, offset);
-            return Step::Start(turn);
+            return self.start(kept, now);
         }
-        let kept =
-            self.waiting.len() + self.running.values().filter(|marked| marked.overran).count();
-        if let Some(suspect) = &mut self.suspect {
-            match suspect.phase {
-                Phase::Draining { until } => {
-                    // `open` includes the suspect itself.
-                    if (open > kept + 1 || !self.waiting.is_empty()) && now < until {
-                        return Step::Wait(Some(until));
-                    }
-                    // The next suspect need not wait for those that are still running.
-                    self.running.values_mut().for_each(|marked| marked.overran = true);
-                    if let Err(at) = enter() {
-                        return Step::Wait(Some(at));
-                    }
-                    suspect.phase = Phase::Marking;
-                    return Step::Commit;
+        let others = Others {
+            run: outside.running > 0 || self.waiting.iter().any(|it| it.ticket.is_some()),
+            are_ready: outside.has_ready && self.waiting.len() < self.places,
+        };
+        let due = match self.suspects.advance(now, others, is_durable, enter) {
+            Advance::Start(suspect) => return self.start(suspect, now),
+            Advance::Commit { cleared } => {
+                if let Some(marked) = cleared.and_then(|id| self.running.remove(&id))
+                    && let Some(guarded) = find(&mut self.claims, marked.claim)
+                {
+                    guarded.unmark(marked.offset);
                 }
-                Phase::Marking if is_durable(&self.claims, suspect.claim, suspect.ticket) => {
-                    suspect.phase = Phase::Running { until: later(now, ISOLATION_MAX) };
-                    suspect.ticket = None;
-                    let (id, claim, offset) = (suspect.id, suspect.claim, suspect.offset);
-                    if let Some(turn) = suspect.turn.take() {
-                        self.begins(id, claim, offset);
-                        return Step::Start(turn);
-                    }
-                }
-                Phase::Marking => return Step::Wait(None),
-                Phase::Running { until } if now < until => return Step::Wait(Some(until)),
-                Phase::Running { .. } => {
-                    if let Some(marked) = self.running.get_mut(&suspect.id) {
-                        marked.overran = true;
-                    }
-                }
-                Phase::Unmarking if !is_durable(&self.claims, suspect.claim, suspect.ticket) => {
-                    return Step::Wait(None);
-                }
-                Phase::Unmarking => {}
+                return Step::Commit;
             }
-            self.suspect = None;
+            Advance::Collect { until } => return Step::Take(Some(until)),
+            Advance::Wait(due) => due,
+        };
+        if self.suspects.excludes() {
+            self.is_holding = true;
+            return Step::Wait(due);
         }
-        if self.waiting.len() + self.running.len() >= self.marked_max {
-            return Step::Wait(None);
+        if std::mem::take(&mut self.has_unmarked) {
+            return Step::Commit;
         }
-        Step::Take
+        let quick = self.running.values().map(|it| it.slow_at).filter(|slow_at| now < *slow_at);
+        self.is_holding = self.waiting.len() + quick.clone().count() >= self.places;
+        if self.is_holding { Step::Wait(earliest(due, quick.min())) } else { Step::Take(due) }
     }
 
-    fn begins(&mut self, id: TurnId, claim: Claim, offset: Offset) {
-        let guarded = find(&mut self.claims, claim);
-        if guarded.is_some_and(|guarded| guarded.marks.suspects.contains_key(&offset)) {
-            self.running.insert(id, Marked { claim, offset, overran: false });
+    fn start(&mut self, Kept { id, claim, offset, turn, .. }: Kept<T>, now: Instant) -> Step<T> {
+        if find(&mut self.claims, claim).is_some_and(|guarded| guarded.crashes(offset) > 0) {
+            self.running.insert(id, Marked { claim, offset, slow_at: later(now, SLOW_AFTER) });
         }
+        Step::Start(turn)
     }
 
     /// A turn has ended without a crash. Returns true if a commit is due now.
     pub(super) fn ended(&mut self, id: TurnId, done: bool) -> bool {
-        if self.running.is_empty() {
+        if self.running.is_empty() && !self.suspects.is_isolating() {
             return false;
         }
-        let Some(Marked { claim, offset, .. }) = self.running.remove(&id) else { return false };
-        if let Some(guarded) = find(&mut self.claims, claim) {
-            guarded.survived(offset, done);
-        }
-        self.update_active(claim.partition);
-        match &mut self.suspect {
-            Some(suspect) if suspect.id == id => {
-                suspect.phase = Phase::Unmarking;
-                true
+        if let Some(Marked { claim, offset, .. }) = self.running.remove(&id) {
+            if let Some(guarded) = find(&mut self.claims, claim) {
+                guarded.survived(offset, done);
             }
-            _ => false,
+            self.update_active(claim.partition);
         }
+        self.suspects.ended(id)
     }
 
     /// Sets the state of the claim's dead-letter logs for the next snapshot.
     pub(super) fn set_checkpoints(&mut self, claim: Claim, checkpoints: Vec<Checkpoint>) {
         if let Some(guarded) = find(&mut self.claims, claim) {
-            let holding = checkpoints.iter().filter(|checkpoint| checkpoint.oldest.held.is_some());
-            guarded.marks.letters = holding.map(|checkpoint| checkpoint.log).collect();
-            guarded.marks.checkpoints =
-                Some(if guarded.is_disabled() { Vec::new() } else { checkpoints });
+            guarded.set_checkpoints(checkpoints);
         }
     }
 
     /// Makes the next snapshot return progress even if nothing has changed.
     pub(super) fn require_snapshot(&mut self, claim: Claim) {
         if let Some(guarded) = find(&mut self.claims, claim) {
-            guarded.awaited = guarded.made + 1;
+            guarded.require_snapshot();
         }
     }
 
@@ -374,68 +331,34 @@ impl<T> CrashGuard<T> {
         fits: impl Fn(&Progress) -> bool,
     ) -> Option<Progress> {
         let Some(guarded) = find(&mut self.claims, claim) else { return new.filter(fits) };
-        if let Some(new) = &new {
-            let is_finished = finished_in(new, self.marks_heads);
-            guarded.marks.suspects.retain(|offset, _| !is_finished(*offset));
-            guarded.unverified.take_if(|unverified| unverified.below <= new.next);
-        }
-        guarded.made += 1;
-        for waiting in self.waiting.iter_mut().filter(|w| w.claim == claim && w.ticket.is_none()) {
-            if guarded.is_unverified(waiting.offset) {
-                if guarded.marks.suspects.len() >= 2 * self.marked_max {
-                    continue;
-                }
-                guarded.marks.suspects.insert(waiting.offset, 1);
-            }
-            waiting.ticket = guarded.issue_ticket();
-        }
-        if let Some(suspect) = &mut self.suspect
-            && suspect.claim == claim
-            && suspect.ticket.is_none()
-        {
-            if let Phase::Marking = suspect.phase {
-                let crashes = guarded.marks.suspects.entry(suspect.offset).or_default();
-                *crashes = crashes.saturating_add(1);
-            }
-            if let Phase::Marking | Phase::Unmarking = suspect.phase {
-                suspect.ticket = guarded.issue_ticket();
+        guarded.begin_snapshot(new.as_ref());
+        for kept in self.waiting.iter_mut().filter(|it| it.needs_ticket(claim)) {
+            // A suspect's crash must not count against a turn that only waited for it.
+            if self.suspects.excludes() {
+                self.has_unmarked = true;
+            } else {
+                guarded.mark(kept.offset);
+                kept.ticket = guarded.issue_ticket();
             }
         }
-        guarded.made_open = guarded.marks.open && !drained;
-        let mut marks = guarded.marks.clone();
-        marks.open = guarded.made_open;
-        let next = new.as_ref().unwrap_or(&guarded.durable).next;
-        for checkpoint in marks.checkpoints.iter_mut().flatten() {
-            checkpoint.replay = checkpoint.replay.and_then(|replay| replay.after(next));
+        if let Some(suspect) = self.suspects.unmarked(claim) {
+            guarded.mark_again(suspect.offset);
+            suspect.ticket = guarded.issue_ticket();
         }
-        let marks = marks.to_bytes();
-        let unchanged = guarded.awaited <= guarded.acked && marks == guarded.durable.other_marks();
-        let new = new.map(|new| new.with_other_marks(&marks));
-        if new.as_ref().is_some_and(&fits) {
-            return new;
+        if let Some(suspect) = self.suspects.uncommitted(claim) {
+            suspect.ticket = guarded.issue_ticket();
         }
-        if unchanged {
-            return None;
-        }
-        let old = guarded.durable.with_other_marks(&marks);
-        if fits(&old) {
-            return Some(old);
-        }
-        // The marks exceed the size limit of the store, so the claim runs unguarded.
-        guarded.disable();
-        let new = new.map(|new| new.with_other_marks(&guarded.marks.to_bytes()));
-        if let Some(Suspect { id, claim, offset, turn: Some(turn), .. }) =
-            self.suspect.take_if(|suspect| suspect.claim == claim)
-        {
-            self.waiting.push_back(Waiting { id, claim, offset, turn, ticket: None });
-        }
-        // No snapshot will have their marks.
-        for waiting in self.waiting.iter_mut().filter(|waiting| waiting.claim == claim) {
-            waiting.ticket = Some(0);
-        }
-        self.disabled = true;
-        self.update_active(claim.partition);
-        new.filter(fits)
+        guarded.finish_snapshot(new, drained, fits).unwrap_or_else(|Disabled(new)| {
+            self.waiting.extend(self.suspects.cancel(claim.partition));
+            self.suspects.release(claim.partition);
+            // No snapshot will have their marks.
+            for kept in self.waiting.iter_mut().filter(|it| it.claim == claim) {
+                kept.ticket = Some(0);
+            }
+            self.disabled = true;
+            self.update_active(claim.partition);
+            new
+        })
     }
 
     /// Returns true once after a snapshot let waiting turns start without a commit.
@@ -445,47 +368,51 @@ impl<T> CrashGuard<T> {
 
     /// A snapshot is durable. Returns it as the executor knows it.
     pub(super) fn committed(&mut self, claim: Claim, progress: &Progress) -> Option<Progress> {
-        let guarded = find(&mut self.claims, claim)?;
-        guarded.durable = progress.clone();
-        guarded.open = guarded.made_open || guarded.is_disabled();
-        guarded.acked = guarded.acked.max(guarded.made);
-        let bare = progress.with_other_marks(&guarded.placeholder);
+        find(&mut self.claims, claim)?.committed(progress);
         self.update_active(claim.partition);
-        Some(bare)
+        Some(progress.with_other_marks(&self.placeholder))
     }
 
     /// Returns the turns that wait here for a partition that is draining or lost. They have not run.
     pub(super) fn cancel_waiting(&mut self, partition: PartitionId) -> Vec<T> {
-        let mut back = Vec::new();
-        let (of, others): (VecDeque<_>, _) =
-            self.waiting.drain(..).partition(|waiting| waiting.claim.partition == partition);
+        let (mut cancelled, others): (VecDeque<_>, _) =
+            self.waiting.drain(..).partition(|kept| kept.claim.partition == partition);
         self.waiting = others;
-        for Waiting { claim, offset, turn, ticket, .. } in of {
-            if let (Some(guarded), Some(_)) = (find(&mut self.claims, claim), ticket) {
-                guarded.survived(offset, false);
+        cancelled.extend(self.suspects.cancel(partition));
+        for kept in cancelled.iter().filter(|kept| kept.ticket.is_some()) {
+            if let Some(guarded) = find(&mut self.claims, kept.claim) {
+                guarded.unmark(kept.offset);
             }
-            back.push(turn);
-        }
-        if let Some(suspect) =
-            self.suspect.take_if(|a| a.claim.partition == partition && a.turn.is_some())
-        {
-            if let (Some(guarded), Some(_)) =
-                (find(&mut self.claims, suspect.claim), suspect.ticket)
-            {
-                guarded.survived(suspect.offset, false);
-            }
-            back.extend(suspect.turn);
         }
         self.update_active(partition);
-        back
+        cancelled.into_iter().map(|kept| kept.turn).collect()
     }
 
-    /// The claim has ended, even if turns of it are still running.
+    /// The claim has ended, even if turns of it are still running. If this consumer claims the partition again, that
+    /// does not count as a crash.
     pub(super) fn release(&mut self, partition: PartitionId) {
-        self.claims.remove(&partition);
-        self.running.retain(|_, marked| marked.claim.partition != partition);
-        self.suspect.take_if(|suspect| suspect.claim.partition == partition);
+        self.unmark_running(partition);
+        let released = self.claims.remove(&partition).and_then(Guarded::release);
+        self.released.extend(released.map(|released| (partition, released)));
         self.update_active(partition);
+    }
+
+    /// The drain of the partition has timed out. Its turns may outlast the last commit, but that is no crash.
+    pub(super) fn drain_expired(&mut self, partition: PartitionId) {
+        self.unmark_running(partition);
+        if let Some(guarded) = self.claims.get_mut(&partition) {
+            guarded.forget_stop();
+        }
+        self.update_active(partition);
+    }
+
+    fn unmark_running(&mut self, partition: PartitionId) {
+        self.suspects.release(partition);
+        for (_, marked) in self.running.extract_if(|_, it| it.claim.partition == partition) {
+            if let Some(guarded) = find(&mut self.claims, marked.claim) {
+                guarded.unmark(marked.offset);
+            }
+        }
     }
 
     fn update_active(&mut self, partition: PartitionId) {
@@ -497,65 +424,18 @@ impl<T> CrashGuard<T> {
     }
 }
 
-impl Guarded {
-    fn is_idle(&self) -> bool {
-        self.open && self.unverified.is_none() && self.marks.suspects.is_empty()
-    }
-
-    fn is_unverified(&self, offset: Offset) -> bool {
-        self.unverified.as_ref().is_some_and(|unverified| offset < unverified.below)
-    }
-
-    /// The number of the current snapshot, which must now be committed.
-    const fn issue_ticket(&mut self) -> Option<u64> {
-        self.awaited = self.made;
-        Some(self.made)
-    }
-
-    /// A marked record did not crash the process. If it is not done, its earlier crashes still count.
-    fn survived(&mut self, offset: Offset, done: bool) {
-        if done {
-            self.marks.suspects.remove(&offset);
-            self.unverified.take_if(|unverified| {
-                unverified.left -= u64::from(offset < unverified.below);
-                unverified.left == 0
-            });
-        } else if let Some(crashes) = self.marks.suspects.get_mut(&offset) {
-            *crashes -= 1;
-            if *crashes == 0 {
-                self.marks.suspects.remove(&offset);
-            }
-        }
-    }
-
-    fn disable(&mut self) {
-        self.marks.open = false;
-        self.marks.suspects.clear();
-        self.marks.checkpoints = Some(Vec::new());
-        self.unverified = None;
-        (self.open, self.acked) = (true, u64::MAX);
-    }
-
-    /// For the rest of the claim, no turn waits for a mark.
-    const fn is_disabled(&self) -> bool {
-        self.acked == u64::MAX
-    }
-}
-
-/// Returns a test for whether a marked record is finished.
-fn finished_in(progress: &Progress, is_head: bool) -> impl Fn(Offset) -> bool {
-    let covers_head = is_head.then(|| progress.covers_heads());
-    move |offset| covers_head.as_ref().map_or_else(|| progress.covers(offset), |it| it(offset))
-}
-
 fn find(claims: &mut HashMap<PartitionId, Guarded>, claim: Claim) -> Option<&mut Guarded> {
-    claims.get_mut(&claim.partition).filter(|guarded| guarded.claim == claim)
+    claims.get_mut(&claim.partition).filter(|guarded| guarded.claim() == claim)
 }
 
 fn is_durable(claims: &HashMap<PartitionId, Guarded>, claim: Claim, ticket: Option<u64>) -> bool {
-    let guarded = claims.get(&claim.partition).filter(|guarded| guarded.claim == claim);
+    let guarded = claims.get(&claim.partition).filter(|guarded| guarded.claim() == claim);
     // Nothing waits for a claim that has ended.
-    guarded.is_none_or(|guarded| ticket.is_some_and(|ticket| ticket <= guarded.acked))
+    guarded.is_none_or(|guarded| guarded.is_durable(ticket))
+}
+
+fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
 }
 
 #[cfg(test)]

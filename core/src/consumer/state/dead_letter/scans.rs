@@ -17,7 +17,8 @@ const SCANS_MAX: usize = 8;
 /// What all queues may hold, outside the consumer's budget. Each scan may exceed this and the next limit by one read.
 const QUEUED_MAX: Budget = Budget::new(16_384, 8 << 20);
 /// What the executor may hold, which is one letter per group: while turns wait for workers, and while they are stuck.
-const ACTIVE_MAX: (Budget, Budget) = (Budget::new(4096, 4 << 20), Budget::new(32_768, 32 << 20));
+/// As many groups may be stuck here as the default budget can isolate.
+const ACTIVE_MAX: (Budget, Budget) = (Budget::new(4096, 4 << 20), Budget::new(75_000, 32 << 20));
 /// The least that a group takes from its first scan. It is small, so that the scan soon reaches every group.
 const FIRST_SHARE_MIN: Budget = Budget::new(4, 4 << 10);
 /// The least that it takes from a later one, which limits how often a letter is read.
@@ -161,6 +162,12 @@ impl DeadLetterState {
 
     fn first_scans(&self) -> usize {
         self.indexes.values().filter(|it| it.scans.first == Some(First::Reads)).count()
+    }
+
+    /// The number of redrives that cannot read their letters, because stuck groups fill the executor.
+    pub(crate) fn blocked_redrives(&self) -> usize {
+        let is_full = ACTIVE_MAX.1.minus(self.redrive.load().held).is_spent();
+        if is_full && !self.keeps_workers_busy() { self.first_scans() } else { 0 }
     }
 
     /// What a group takes from a scan, if this many are `added` to those that have queues.

@@ -100,6 +100,9 @@ impl State {
                 guard.set_checkpoints(claim, self.dead_letters.checkpoints(partition));
                 let drained = self.assignment.is_draining(partition)
                     && self.executor.revoke(claim, Revoke::Drain) == 0;
+                if self.assignment.is_cancelled(claim) {
+                    guard.drain_expired(partition);
+                }
                 if is_needed {
                     guard.require_snapshot(claim);
                 }

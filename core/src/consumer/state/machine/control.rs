@@ -11,7 +11,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Turn, Verdict};
+use crate::executor::{Chains, Turn, Verdict};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::Offset;
@@ -68,8 +68,12 @@ impl State {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
             self.holds.remove_waiting(&turn.scope());
         }
+        if let Some(chains) = self.executor.chains_mut().filter(|_| !turn.is_redriven()) {
+            chains.defer(turn.id());
+        }
         self.waits.keep(&turn, wait);
-        self.admission.defer(turn);
+        let is_postponed = self.retries.is_postponed(&turn.scope());
+        self.admission.defer(turn, is_postponed);
         None
     }
 
@@ -115,6 +119,7 @@ impl State {
         self.admission.set_circuit_error(error);
         if blame == Blame::NewOutage {
             report(None);
+            self.update_outage(now);
         }
         if of_tenant == Blame::NewOutage {
             report(tenant);
@@ -131,7 +136,9 @@ impl State {
         let succeeded = ended.end == TurnEnd::Done;
         // Other workers may use the permits that the success grants.
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
-        if self.admission.turn_ended(ended.id, succeeded, now) {
+        let tenants_wait = || self.executor.chains().is_some_and(Chains::is_any_tenant_down);
+        if self.admission.turn_ended(ended.id, succeeded, tenants_wait, now) {
+            self.update_outage(now);
             effects.circuits_closed.push(None);
             self.end_wait(Wait::Circuit, |_| true, now);
             self.return_deferred(now, effects);

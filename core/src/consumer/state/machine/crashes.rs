@@ -4,10 +4,11 @@ use std::time::Instant;
 
 use super::State;
 use crate::Error;
-use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Step};
+use crate::consumer::report::Warning;
+use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Outside, Step};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Turn, Verdict};
+use crate::executor::{Chains, GroupState, Turn, Verdict};
 use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, Offset, PartitionId, Progress};
@@ -19,12 +20,15 @@ impl State {
         claim: Claim,
         progress: Progress,
         end: Option<Offset>,
+        now: Instant,
         effects: &mut Effects,
     ) -> Result<Progress, Error> {
         let Some(guard) = &mut self.crash_guard else { return Ok(progress) };
-        let options = &self.config.options;
-        let limited = options.progress_bytes_max.is_some();
-        let progress = guard.claimed(claim, &progress, end, options.budget.records, limited)?;
+        let progress = guard.claimed(claim, &progress, end, now)?;
+        let partition = claim.partition;
+        if let Some(below) = guard.marks_below(partition) {
+            effects.warnings.push(Warning::CrashLoop { partition, below });
+        }
         // The store must record that turns are running before the first one starts.
         self.commit_now(effects);
         Ok(progress)
@@ -33,19 +37,55 @@ impl State {
     /// What the guard wants before the executor is asked for another turn.
     #[inline]
     pub(super) fn crash_guard_step(&mut self, now: Instant, effects: &mut Effects) -> Step<Turn> {
-        let Some(guard) = self.crash_guard.as_mut().filter(|guard| !guard.is_idle()) else {
-            return Step::Take;
-        };
-        let acquire = || self.suspect_lease.acquire(now, later(now, 2 * ISOLATION_MAX));
-        let open = self.executor.load().open + guard.kept().count();
-        let open = open.saturating_sub(self.waits.kept_live());
-        let step = guard.step(now, open, acquire);
-        match step {
-            Step::Wait(Some(at)) => self.wake_workers_at(at, effects),
-            Step::Commit => self.commit_now(effects),
-            _ => {}
+        match &self.crash_guard {
+            Some(guard) if !guard.is_idle() || guard.forget_at().is_some() => {
+                self.step_guard(now, effects)
+            }
+            _ => Step::Take(None),
         }
-        step
+    }
+
+    #[inline(never)]
+    fn step_guard(&mut self, now: Instant, effects: &mut Effects) -> Step<Turn> {
+        self.forget_crashes(now, effects);
+        while let Some(guard) = self.crash_guard.as_mut().filter(|guard| !guard.is_idle()) {
+            let outside = Outside {
+                running: self.executor.load().open.saturating_sub(self.waits.kept_live()),
+                has_ready: self.executor.chains().is_some_and(Chains::has_ready)
+                    || guard.awaits_suspects(),
+            };
+            let acquire = || self.suspect_lease.acquire(now, later(now, 2 * ISOLATION_MAX));
+            let step = guard.step(now, outside, acquire);
+            match step {
+                Step::Commit => self.commit_now(effects),
+                Step::Wait(Some(at)) | Step::Take(Some(at)) => {
+                    self.wake_workers_at(at, effects);
+                    return step;
+                }
+                _ => return step,
+            }
+        }
+        Step::Take(None)
+    }
+
+    fn forget_crashes(&mut self, now: Instant, effects: &mut Effects) {
+        let Some(guard) = &mut self.crash_guard else { return };
+        if guard.forget_at().is_some_and(|at| at <= now) {
+            guard.forget(now);
+            effects.wake_driver |= self.commits.mark_dirty();
+        }
+        if let Some(at) = guard.forget_at() {
+            self.wake_workers_at(at, effects);
+        }
+    }
+
+    /// Whether a group in this state waits for the search for a record that crashes the process.
+    pub(super) fn waits_for_crash_guard(&self, partition: PartitionId, state: GroupState) -> bool {
+        self.crash_guard.as_ref().is_some_and(|guard| match state {
+            GroupState::Ready => guard.is_holding(),
+            GroupState::Committing => guard.is_holding() || guard.marks_below(partition).is_some(),
+            _ => false,
+        })
     }
 
     /// Returns the turn if it may start now. The dead-letter log counts the crashes of a redrive.
@@ -68,10 +108,11 @@ impl State {
     #[cold]
     fn offer(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
         let Some(guard) = &mut self.crash_guard else { return Some(turn) };
-        // One record per turn, so that a crash identifies the record.
-        let turn = turn.into_head();
+        let last = turn.records().last().map_or_else(|| turn.offset(), |stored| stored.offset);
+        let needs_head = guard.needs_head(turn.claim(), turn.offset(), last);
+        let turn = if needs_head { turn.into_head() } else { turn };
         let id = turn.id();
-        match guard.offer((id, turn.claim(), turn.offset()), turn, now) {
+        match guard.offer((id, turn.claim(), turn.offset()), turn) {
             Offered::Start(turn) => return Some(turn),
             Offered::Kept => {
                 if let Some((turn, is_suspect)) = guard.kept().rfind(|(it, _)| it.id() == id) {

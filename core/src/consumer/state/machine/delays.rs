@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use super::{Now, State};
 use crate::consumer::attempt::Ended;
-use crate::consumer::state::delay::Delay;
+use crate::consumer::state::delay::{Dated, Delay};
 use crate::consumer::state::effects::Effects;
 use crate::executor::{ClaimOverview, Explain, GroupState, Scope, Turn, Verdict};
 use crate::log::Chunk;
 use crate::runtime::later;
-use crate::types::{Claim, Offset, PartitionId, Stored, Timestamp};
+use crate::types::{Claim, LogId, Offset, Partition, PartitionId, Stored, Timestamp};
 
 /// A turn that is not due is checked again after this time at most, in case the wall clock steps.
 const CHECK_AFTER: Duration = Duration::from_secs(60);
@@ -36,6 +36,17 @@ impl State {
         }
     }
 
+    /// The log has returned these ends, at `now` or earlier.
+    pub(crate) fn note_ends(&mut self, log: LogId, ends: Vec<Offset>, now: Now) {
+        let Some(delay) = &mut self.delay else { return };
+        for (number, end) in (0..).zip(ends) {
+            let partition = PartitionId::new(log, Partition::new(number));
+            if self.assignment.claim(partition).is_some() {
+                delay.note_end(partition, end, now);
+            }
+        }
+    }
+
     #[inline]
     pub(super) fn is_over_budget(&mut self) -> bool {
         self.executor.is_over_budget()
@@ -50,8 +61,13 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        let Some(delay) = &self.delay else { return Some(turn) };
-        let early = |(index, it): (usize, &Stored)| Some((index, delay.due_in(it.log_time, now)?));
+        let Some(delay) = &mut self.delay else { return Some(turn) };
+        let early = |(index, stored): (usize, &Stored)| {
+            let record = Dated::of(turn.partition(), stored);
+            delay.due_in(record, now)?;
+            effects.wake_driver |= delay.note_early(record, now);
+            Some((index, delay.due_in(record, now)?))
+        };
         let at = match turn.records().iter().enumerate().find_map(early) {
             None => return Some(turn),
             Some((0, left)) => later(now, left.min(CHECK_AFTER)),
@@ -65,16 +81,29 @@ impl State {
         None
     }
 
-    /// The time until a record with this log time is due; `None` if it is.
-    pub(crate) fn due_in(&self, log_time: Timestamp, now: Instant) -> Option<Duration> {
-        self.delay.as_ref()?.due_in(log_time, now)
+    /// The time until the record with this offset and log time is due; `None` if it is.
+    pub(crate) fn due_in(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        log_time: Timestamp,
+        now: Instant,
+    ) -> Option<Duration> {
+        self.delay.as_ref()?.due_in(Dated { partition, offset, log_time }, now)
+    }
+
+    /// Whether even the oldest record that the executor has of the claim waits for the delay.
+    pub(super) fn is_nothing_due(&self, claim: Claim, now: Instant) -> bool {
+        let overview = self.executor.chains().and_then(|chains| chains.claim_overview(claim));
+        let oldest = overview.and_then(|it| it.oldest_offset.zip(it.oldest));
+        oldest.is_some_and(|(at, time)| self.due_in(claim.partition, at, time, now).is_some())
     }
 
     /// When the head of a group is due, if [`pass_delay`](Self::pass_delay) has returned its turn.
     pub(super) fn delayed_until(&self, scope: &Scope, explain: &Explain) -> Option<Instant> {
         let delay = self.delay.as_ref().filter(|_| explain.attempts == 0)?;
         let (time, now) = (self.executor.chains()?.head_time(scope)?, delay.read_at());
-        Some(later(now, delay.due_in(time, now)?))
+        Some(later(now, self.due_in(scope.partition, explain.head, time, now)?))
     }
 
     /// Describes a group whose records wait in front of the executor. Their ordering keys are not extracted yet.
@@ -82,7 +111,8 @@ impl State {
         let delay = self.delay.as_ref().filter(|_| self.config.options.extractor.is_none())?;
         let mut records = delay.records_of(scope.partition, scope.key.as_ref()?);
         let (head, claim) = (records.next()?, self.assignment.claim(scope.partition)?);
-        let until = later(now, delay.due_in(head.log_time, now).unwrap_or_default());
+        let until =
+            later(now, delay.due_in(Dated::of(scope.partition, head), now).unwrap_or_default());
         let state = GroupState::Delayed { until };
         Some(Explain::new(claim, head.offset, state, now, 0, 1 + records.count()))
     }
@@ -103,7 +133,9 @@ impl State {
             }
             _ => (overview.oldest_offset, overview.oldest),
         };
-        match time.map(|time| delay.overdue(time, wall)) {
+        let record =
+            offset.zip(time).map(|(offset, log_time)| Dated { partition, offset, log_time });
+        match record.map(|record| delay.overdue(record, wall)) {
             Some(None) => (None, None),
             age => (offset, age.flatten()),
         }

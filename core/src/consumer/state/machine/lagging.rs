@@ -33,15 +33,12 @@ impl State {
         }
     }
 
-    /// Calls `check` with a test for the groups that may be isolated, unless none may.
+    /// Calls `check` with a test for the groups that may be isolated.
     #[inline]
     pub(super) fn with_isolation_rule<T>(
         &mut self,
         check: impl FnOnce(&mut Chains, &dyn Fn(&Scope) -> bool) -> T,
     ) -> Option<T> {
-        if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_isolate) {
-            return None;
-        }
         let may_isolate = |scope: &Scope| {
             let rules =
                 || self.waits.of(scope).chain(self.admission.waits_of(scope)).map(Wait::rules);
@@ -128,6 +125,13 @@ impl State {
         effects.wake_workers = true;
     }
 
+    /// Moves the cursors up to `earliest`, below which every record is finished.
+    pub(crate) fn pass_finished_backlog(&mut self, claim: Claim, earliest: Offset) {
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.skip_backlog(claim, earliest, earliest);
+        }
+    }
+
     /// Moves the cursors below `earliest` to `to`, because retention has deleted their records.
     pub(crate) fn skip_backlog(
         &mut self,
@@ -143,11 +147,15 @@ impl State {
         effects.wake_driver |= self.commits.mark_dirty();
     }
 
-    /// Whether groups that cannot be isolated keep the partition from being read. In a pause or an outage, all do.
+    /// Whether groups that cannot be isolated keep the partition, or a tenant's part of it, from being read. In a pause
+    /// or an outage, all do.
     pub(super) fn is_blocked(&self, partition: PartitionId, now: Instant) -> bool {
         let claim = self.assignment.claim(partition).zip(self.executor.chains());
         self.admission.waits_of(&Scope { partition, key: None }).next().is_none()
-            && claim.is_some_and(|(claim, chains)| chains.is_blocked(claim, now))
+            && claim.is_some_and(|(claim, chains)| {
+                chains.is_blocked(claim, now)
+                    || chains.has_blocked_tenant(claim, now) && !self.is_nothing_due(claim, now)
+            })
     }
 
     /// The claims of a log that have isolated groups.

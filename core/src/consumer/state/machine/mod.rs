@@ -17,6 +17,7 @@ mod regrouped;
 mod seeks;
 mod selection;
 mod shutdown;
+mod stalls;
 mod status;
 mod tenants;
 #[cfg(test)]
@@ -115,8 +116,13 @@ impl State {
         let (options, logs) = (&config.options, &config.dead_letter_logs);
         let crashes_max = options.retry.crashes_max();
         let guard = || {
-            CrashGuard::new(crashes_max, options.progress_bytes_max, logs.len())
-                .for_newest(options.keeps_newest)
+            CrashGuard::new(
+                crashes_max,
+                options.budget.records,
+                options.progress_bytes_max,
+                logs.len(),
+            )
+            .for_newest(options.keeps_newest)
         };
         let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
         let order = executor.ordering();

@@ -111,6 +111,13 @@ impl State {
         }
     }
 
+    /// The positions in the claim's [`Unsent`] that must not be sent if this one is refused.
+    pub(crate) fn output_successors(&self, claim: Claim, position: usize) -> Vec<usize> {
+        let outputs = self.outputs.as_ref();
+        outputs
+            .map_or_else(Vec::new, |it| it.successors(claim.partition, position, self.ordering()))
+    }
+
     fn finish_durable_controls(&mut self, claim: Claim, effects: &mut Effects) {
         while let Some(write) =
             self.outputs.as_mut().and_then(|it| it.take_durable_control(claim.partition))
@@ -163,13 +170,12 @@ impl State {
         let repeats = outputs.refuse(partition, refused);
         let is_kept = self.lifecycle.is_running()
             && (!self.assignment.is_draining(partition) || self.seeks.is_draining(partition));
-        self.release(&[partition], now, effects);
+        self.abandon_claim(partition, now, effects);
         effects.warnings.push(Warning::OutputsDiscarded { partition, error: error_chain(cause) });
         match (repeats, &mut self.outputs) {
             (Err(error), _) => self.fail(self.config.in_partition(error, partition), effects),
             (Ok(repeats), Some(outputs)) if is_kept => {
                 outputs.restore(partition, repeats);
-                self.seeks.add_zombies(partition, self.running.of(partition).map(|(turn, _)| turn));
                 self.assignment.assign(partition);
             }
             _ => {}

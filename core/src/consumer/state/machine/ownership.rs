@@ -62,7 +62,7 @@ impl State {
             let Some(result) = in_flight.and_then(Shared::peek).cloned() else { continue };
             if self.assignment.finish_claim(partition) != Intent::Keep {
                 // The raised epoch is harmless: the next owner waits for this report before it claims.
-                self.report_drained(unowned(partition, 0), effects);
+                self.report_if_unused(partition, effects);
                 continue;
             }
             match result {
@@ -89,7 +89,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Claim, Error> {
         let skipped = progress.skipped();
-        let progress = self.guard_claim(claim, progress, end, effects)?;
+        let progress = self.guard_claim(claim, progress, end, now, effects)?;
         observe(&self.config, claim, |events| events.owned(asked));
         self.executor.assign(claim, &progress, now);
         if let Some(chains) = self.executor.chains_mut() {
@@ -110,7 +110,7 @@ impl State {
         // The backlog of isolated groups is read separately.
         let from = progress.isolated().map_or(progress.next, |isolated| isolated.others.next);
         self.assignment.own(claim, key, progress.next, now);
-        self.assignment.admit(claim, from);
+        self.assignment.admit(claim, from, now);
         effects.starts.push((claim, from));
         // A redrive may have been requested while the partition had no owner.
         effects.wake_driver = true;
@@ -129,12 +129,14 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) {
-        if !self.assignment.admit(claim, chunk.next) {
+        if !self.assignment.admit(claim, chunk.next, now) {
             return;
         }
         observe(&self.config, claim, |events| events.admitted(&chunk));
         self.holds.admitted(claim.partition, &chunk);
-        self.claimed.admitted(claim.partition, &chunk);
+        let edges =
+            || self.executor.chains().map(|it| it.progress_edges(claim)).unwrap_or_default();
+        self.claimed.admitted(claim.partition, &chunk, edges);
         self.executor.admit(claim, chunk, now);
         // A chunk without records still moves the position.
         effects.wake_driver |= self.commits.mark_dirty();
@@ -167,7 +169,7 @@ impl State {
             self.cancel_guarded_turns(partition, now);
             let drained = match self.assignment.start_drain(partition) {
                 Some(claim) if self.revoke(claim, Revoke::Drain) == 0 => self.drained(partition, 0),
-                None if self.orphaned_turns() == 0 => unowned(partition, 0),
+                None if self.outliving_turns(partition) == 0 => unowned(partition, 0),
                 _ => continue,
             };
             effects.drained.push((Arc::clone(&drain), drained));
@@ -185,7 +187,7 @@ impl State {
         let Some(claim) = self.assignment.cancel_turns(partition) else {
             // A claim that the store has not answered counts as an open turn.
             let pending = usize::from(self.assignment.is_pending(partition));
-            return unowned(partition, pending.max(self.orphaned_turns()));
+            return unowned(partition, pending.max(self.outliving_turns(partition)));
         };
         // The driver may not be polled any more.
         self.cancel_writes(|of| of == partition, now, effects);
@@ -200,6 +202,29 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Vec<PartitionId> {
+        self.end_claims(partitions, true, now, effects)
+    }
+
+    /// Ends the claim of a partition that the membership has not taken yet. A handoff still waits for its turns.
+    pub(super) fn abandon_claim(
+        &mut self,
+        partition: PartitionId,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        if self.lifecycle.is_running() {
+            self.seeks.add_zombies(partition, self.running.of(partition).map(|(turn, _)| turn));
+        }
+        self.end_claims(&[partition], !self.lifecycle.is_running(), now, effects);
+    }
+
+    fn end_claims(
+        &mut self,
+        partitions: &[PartitionId],
+        ends_drain: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Vec<PartitionId> {
         self.return_deferred(now, effects);
         let (mut claims, mut forced) = (Vec::new(), Vec::new());
         for &partition in partitions {
@@ -208,7 +233,9 @@ impl State {
             self.cancel_guarded_turns(partition, now);
             let Some((claim, draining)) = self.assignment.release(partition) else { continue };
             let open = self.forget_claim(claim, now, effects);
-            if open == 0 || !self.lifecycle.is_drained() {
+            // The last zombie reports the drain.
+            let has_zombies = self.seeks.zombies_in(partition) > 0;
+            if (open == 0 || !self.lifecycle.is_drained()) && (ends_drain || !has_zombies) {
                 self.report_drained(
                     Drained { claim: Some(claim), ..unowned(partition, open) },
                     effects,
@@ -274,6 +301,18 @@ impl State {
             let drained = self.drained(claim.partition, 0);
             self.report_drained(drained, effects);
         }
+    }
+
+    /// Reports the drain of a partition that has no claim, unless turns of an earlier one still run.
+    pub(super) fn report_if_unused(&mut self, partition: PartitionId, effects: &mut Effects) {
+        if self.seeks.zombies_in(partition) == 0 {
+            self.report_drained(unowned(partition, 0), effects);
+        }
+    }
+
+    /// The turns for which the next owner of a partition without a claim must wait.
+    pub(super) fn outliving_turns(&self, partition: PartitionId) -> usize {
+        self.orphaned_turns().max(self.seeks.zombies_in(partition))
     }
 
     fn drained(&mut self, partition: PartitionId, open: usize) -> Drained {

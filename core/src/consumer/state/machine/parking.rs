@@ -1,6 +1,6 @@
 //! Warns about partitions that waiting groups fill, and parks such groups under `park_when_full`.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::report::Warning;
@@ -8,7 +8,11 @@ use crate::consumer::state::effects::Effects;
 use crate::consumer::state::holds::{Check, Pressure, Usage};
 use crate::consumer::state::waits::Wait;
 use crate::executor::{GroupState, Hold, Scope};
+use crate::runtime::later;
 use crate::types::{Budget, Claim, PartitionId};
+
+/// How often a partition is checked while it has no room, and groups that could be parked.
+const CROWDED_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 impl State {
     #[inline]
@@ -20,13 +24,13 @@ impl State {
             Check::No => {}
             Check::At(at) => self.wake_workers_at(at, effects),
             Check::Now(partitions) => {
-                partitions.into_iter().for_each(|it| self.relieve(it, effects));
+                partitions.into_iter().for_each(|it| self.relieve(it, now, effects));
             }
         }
     }
 
     #[cold]
-    fn relieve(&mut self, partition: PartitionId, effects: &mut Effects) {
+    fn relieve(&mut self, partition: PartitionId, now: Instant, effects: &mut Effects) {
         let Some(claim) = self.assignment.claim(partition) else { return };
         let capacity = self.capacity(claim);
         self.holds.recount(partition, |scope| {
@@ -42,13 +46,27 @@ impl State {
         let report_full = self.config.options.progress_bytes_max.is_none();
         let usage = Usage { capacity, progress_full: self.executor.is_full(claim), report_full };
         let pressure = self.holds.pressure(partition, usage, &mut effects.warnings);
-        let Some((pressure, log)) = pressure.zip(self.config.overflow_log()) else { return };
+        let Some(log) = self.config.overflow_log() else { return };
+        let chains = self.executor.chains();
+        // Such groups are not isolated, so they must be parked also if they fill the partition together with others.
+        let is_crowded = pressure.is_none() && chains.is_some_and(|it| it.is_crowded(claim));
+        let Some(pressure) = pressure.or_else(|| is_crowded.then_some(Pressure::Records(u64::MAX)))
+        else {
+            return;
+        };
         let has_failed = |scope: &Scope| self.waits.has(scope, Wait::Failed);
         let mut groups =
             self.holds.choose_to_park(partition, pressure, &*self.executor, has_failed);
         groups.retain(|(scope, _)| {
             self.waits.of(scope).chain(self.admission.waits_of(scope)).all(|it| it.rules().may_park)
+                && !chains.is_some_and(|it| it.is_tenant_stopped(scope))
         });
+        if let Some(chains) = chains.filter(|_| is_crowded && !groups.is_empty()) {
+            chains.retain_obstacles(claim, chains.is_blocked(claim, now), &mut groups);
+            // No change announces that isolation has failed to make room.
+            self.holds.note_change();
+            self.wake_workers_at(later(now, CROWDED_CHECK_EVERY), effects);
+        }
         if let (Pressure::Progress, Some(&(_, oldest))) = (pressure, groups.first())
             && self.dead_letters.is_parking_below(&*self.executor, partition, oldest)
         {

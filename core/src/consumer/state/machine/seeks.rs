@@ -137,12 +137,13 @@ impl State {
     #[cold]
     pub(super) fn end_turn_for_seeks(&mut self, turn: TurnId, effects: &mut Effects) {
         effects.wake_driver |= self.seeks.has_drains();
-        if let Some(id) = self.seeks.remove_zombie(turn)
-            && let Some(claim) = self.assignment.claim(id)
-            && self.assignment.is_draining(id)
-            && self.revoke(claim, Revoke::Drain) == 0
-        {
-            self.report_if_drained(claim, effects);
+        let Some(id) = self.seeks.remove_zombie(turn) else { return };
+        if let Some(claim) = self.assignment.claim(id) {
+            if self.assignment.is_draining(id) && self.revoke(claim, Revoke::Drain) == 0 {
+                self.report_if_drained(claim, effects);
+            }
+        } else if !self.assignment.is_pending(id) && self.outliving_turns(id) == 0 {
+            self.report_if_unused(id, effects);
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::consumer::report::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Usage,
 };
+use crate::consumer::state::crash_guard::CrashGuard;
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
 use crate::consumer::state::waits::Wait;
@@ -36,6 +37,8 @@ impl State {
         let wake_up_missed = self.admission.wake_at().map(|at| now.saturating_duration_since(at));
         let owned = self.assignment.partitions().into_iter();
         let blocked = owned.filter(|partition| self.is_blocked(*partition, now)).count();
+        let redrives = self.dead_letters.blocked_redrives();
+        let searched = self.crash_guard.as_ref().map_or(0, CrashGuard::searched_partitions);
         let problems = [
             (
                 HealthProblem::NotPolled,
@@ -55,16 +58,21 @@ impl State {
             (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
             (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
             (HealthProblem::blocked(blocked), blocked > 0),
+            (HealthProblem::redrives_blocked(redrives), redrives > 0 && blocked == 0),
+            (HealthProblem::CrashGuard { partitions: searched }, searched > 0),
             (HealthProblem::NoWorkers, self.leases.lacks_workers()),
             (HealthProblem::Paused, self.admission.is_paused()),
             (HealthProblem::ShuttingDown, self.lifecycle.stop_reason().is_some()),
         ];
-        Health::of(
-            problems
-                .into_iter()
-                .filter_map(|(problem, applies)| applies.then_some(problem))
-                .collect(),
-        )
+        let problems = problems.into_iter().filter_map(|(it, applies)| applies.then_some(it));
+        let mut health = Health::of(problems.collect());
+        // A member that is not ready has a better explanation.
+        if health.ready
+            && let Some(cause) = self.stall_cause(now)
+        {
+            health.problems.push(HealthProblem::Stalled { cause });
+        }
+        health
     }
 
     /// The status without the ends of the partitions. `hottest` has the groups with the highest rates.
@@ -204,7 +212,8 @@ impl State {
             }
             let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
             status.state = explain.state.into();
-            status.due_in = time.and_then(|time| self.due_in(time, now));
+            status.due_in =
+                time.and_then(|time| self.due_in(scope.partition, explain.head, time, now));
             status.state_age = Some(now.saturating_duration_since(explain.since));
             status.head = Some(HeadRecord {
                 offset: explain.head,

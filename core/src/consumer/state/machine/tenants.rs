@@ -85,11 +85,8 @@ impl State {
         (failure, error): (&Failure, &str),
         now: Instant,
     ) -> (Option<GroupKey>, Blame) {
-        // An outage of the whole consumer says nothing about one tenant.
-        let Some(chains) = self.executor.chains_mut().filter(|_| !self.admission.is_circuit_open())
-        else {
-            return (None, Blame::Record);
-        };
+        let is_last = self.is_last_attempt(running, offset, now);
+        let Some(chains) = self.executor.chains_mut() else { return (None, Blame::Record) };
         // Records without a key are counted one by one.
         let group = running
             .group
@@ -97,12 +94,27 @@ impl State {
             .map_or_else(|| offset.get(), |key| GroupCursor::hash(Some(key.as_ref())));
         let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
         let (is_unavailable, is_common) = (failure.is_unavailable(), self.admission.do_many_fail());
-        let failure = TenantFailure { evidence, is_unavailable, is_common, error };
+        let failure = TenantFailure { evidence, is_unavailable, is_common, is_last, error };
         match chains.tenant_turn_failed(running.id, failure, now) {
             None => (None, Blame::Record),
             Some((tenant, true, true)) => (Some(tenant), Blame::Outage),
             Some((tenant, false, true)) => (Some(tenant), Blame::NewOutage),
             Some((tenant, _, false)) => (Some(tenant), Blame::Record),
+        }
+    }
+
+    /// Whether the record at `offset` would reach the policy if its failure counted.
+    fn is_last_attempt(&self, running: &Running, offset: Offset, now: Instant) -> bool {
+        let (retry, record) = (&self.config.options.retry, (running.claim, offset));
+        let attempt = if offset == running.offset { running.attempt } else { 1 };
+        attempt >= retry.attempts_max()
+            || retry.time_limit().is_some_and(|it| self.retries.is_out_of_time(record, it, now))
+    }
+
+    /// Tells the tenants whether the consumer's circuit breaker is open.
+    pub(super) fn update_outage(&mut self, now: Instant) {
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.set_outage(self.admission.is_circuit_open(), now);
         }
     }
 

@@ -32,13 +32,14 @@ impl State {
         effects: &mut Effects,
     ) -> bool {
         // The event that makes the member live again, or resumes it, wakes the workers.
-        let mut idle = room > 0;
+        let (mut idle, mut is_held) = (room > 0, false);
         if self.lifecycle.is_running()
             && !self.admission.is_paused()
             && !self.are_outputs_full()
             && self.seat.as_ref().is_some_and(|seat| seat.live())
         {
             idle = self.fill(room, now, started, effects);
+            let has_started = !started.is_empty();
             if let Some(outputs) = &mut self.outputs {
                 started.iter_mut().for_each(|turn| outputs.open(turn));
             }
@@ -53,7 +54,9 @@ impl State {
             // The executor finds out that progress is full only when it tries to start a turn.
             self.check_waiting_groups(now, effects);
             self.check_backlogs();
+            is_held = idle && !has_started && self.has_startable_turns();
         }
+        self.running.set_held(is_held, now);
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
         idle
     }
@@ -71,7 +74,7 @@ impl State {
         }
         while started.len() < room {
             match self.crash_guard_step(now, effects) {
-                Step::Take => {}
+                Step::Take(_) => {}
                 Step::Start(turn) => {
                     self.end_keep(&turn, now);
                     if !self.push_started(turn, started, now, effects) {
@@ -344,6 +347,9 @@ impl State {
             self.retries.restart_one((running.claim, offset), until);
             self.holds.remove_waiting(&scope);
             self.retries.postpone(scope);
+            if let Some(chains) = self.executor.chains_mut() {
+                chains.tenant_turn_postponed(running.id);
+            }
         }
     }
 

@@ -63,6 +63,11 @@ impl State {
             explain.state = GroupState::OutputsFull;
         }
         let (gate, head) = (self.admission.waits_of(scope).next(), explain.head);
-        self.waits.explain((scope, self.ordering()), explain, gate, || self.barrier_of(scope, head))
+        let barrier = || self.barrier_of(scope, head);
+        let mut explain = self.waits.explain((scope, self.ordering()), explain, gate, barrier);
+        if self.waits_for_crash_guard(scope.partition, explain.state) {
+            explain.state = GroupState::CrashGuard;
+        }
+        explain
     }
 }

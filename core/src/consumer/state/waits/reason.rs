@@ -74,13 +74,13 @@ impl Wait {
                 Rules { may_isolate: true, may_park: true, means: Hold { delays_end: true } }
             }
             // Every group of the partition lags, so isolating or parking some would free nothing.
-            Self::Paused | Self::Circuit => Rules {
+            Self::Paused => Rules {
                 may_isolate: false,
                 may_park: false,
                 means: KeptTurn { stops_retry_clock: true },
             },
-            // The operator expects its records to run when it is resumed.
-            Self::GroupPaused | Self::Tenant => Rules {
+            // Its records are expected to run when the wait ends. A probe can reach only the records that are read.
+            Self::GroupPaused | Self::Circuit | Self::Tenant => Rules {
                 may_isolate: true,
                 may_park: false,
                 means: KeptTurn { stops_retry_clock: true },

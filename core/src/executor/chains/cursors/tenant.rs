@@ -30,6 +30,25 @@ pub(super) struct TenantPart {
     bytes_max: usize,
     /// It has refused a record, and has finished none since.
     is_full: bool,
+    loan: Loan,
+}
+
+/// The room that a tenant wants and has instead of an equal part, if that is more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in super::super) struct Loan {
+    pub(in super::super) wanted: Budget,
+    pub(in super::super) granted: Budget,
+    /// Its circuit breaker is open, so more records are less likely to help.
+    pub(in super::super) is_down: bool,
+    pub(in super::super) stuck: Option<Stuck>,
+}
+
+/// None of a tenant's records could run, and it could get no more. That lasts until its cursor moves, because the
+/// retries of its stuck records make no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) struct Stuck {
+    pub(in super::super) since: Nanos,
+    pub(in super::super) cursor: Offset,
 }
 
 /// A tenant that is about to be isolated.
@@ -171,6 +190,20 @@ impl Cursors {
         self.note_if_low(index);
     }
 
+    pub(in super::super) fn loan(&self, index: u32) -> Loan {
+        self.get(index).tenant.as_ref().map_or_else(Loan::default, |part| part.loan)
+    }
+
+    /// It takes effect with the tenant's next [limits](Self::limit_tenant).
+    pub(in super::super) fn set_loan(&mut self, index: u32, loan: Loan) {
+        self.groups[index as usize].tenant.iter_mut().for_each(|part| part.loan = loan);
+    }
+
+    /// No finished record of the tenant is at or above this offset.
+    pub(in super::super) fn finished_below(&self, index: u32) -> Offset {
+        self.get(index).finished_below
+    }
+
     /// Names the chain and the tenant of the record that was just [taken](Self::offer).
     pub(in super::super) fn took(
         &mut self,
@@ -268,9 +301,11 @@ impl Group {
         step
     }
 
-    /// Some of a tenant's records may be stuck, so it is read as soon as a quarter of its room is free.
+    /// Some of a tenant's records may be stuck, so it is read as soon as a quarter of its room is free, or a
+    /// sixteenth of a loan.
     pub(super) fn tenant_quarters(&self, part: &TenantPart) -> u64 {
-        let is_over = |used: u64, max: u64| used > max - max / 4;
+        let parts = if part.loan.wanted == Budget::ZERO { 4 } else { 16 };
+        let is_over = |used: u64, max: u64| used > max - max / parts;
         if self.unfinished.front().is_none_or(|first| self.cursor <= *first) {
             0
         } else if part.is_full

@@ -1,5 +1,5 @@
 //! The circuit breaker of one tenant. It follows the rules of [`CircuitBreaker`](crate::CircuitBreaker), but holds
-//! no turns: the tenant's groups wait in its ready queue, and are probed in rotation.
+//! no turns: the tenant's groups wait in its ready queues.
 
 use std::collections::VecDeque;
 
@@ -8,12 +8,16 @@ use crate::failure::truncate;
 
 /// Two successes this far apart close the breaker.
 const RECOVERY: Nanos = 5_000_000_000;
+/// If too few groups fail to open the breaker, and none succeeds, each delays the policy by this much.
+const GRACE_PER_GROUP: Nanos = 60_000_000_000;
 const ERROR_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Circuit {
     /// The hashes of distinct groups whose record failed for the first time. Each success removes the oldest.
     evidence: VecDeque<u64>,
+    /// When the first record failed after the last success, and how many groups have.
+    streak: Option<(Nanos, u64)>,
     open: Option<Box<Open>>,
 }
 
@@ -22,13 +26,15 @@ struct Open {
     probe_every: Nanos,
     next_probe: Nanos,
     failed_at: Nanos,
+    /// Whether the next timed probe takes the oldest untried group instead of the newest.
+    oldest_next: bool,
     /// Probes that need not wait for `next_probe`.
     permits: usize,
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
-    /// Only the failures of other tenants have opened it, so it closes when they end.
-    is_common: bool,
+    /// Too few of its groups have failed. It is open only while many tenants fail, or until the grace period ends.
+    is_weak: bool,
 }
 
 /// A transient failure of one of a tenant's turns.
@@ -39,6 +45,8 @@ pub(crate) struct TenantFailure<'a> {
     pub(crate) is_unavailable: bool,
     /// Many tenants are failing.
     pub(crate) is_common: bool,
+    /// As an attempt, it would be the record's last.
+    pub(crate) is_last: bool,
     pub(crate) error: &'a str,
 }
 
@@ -50,6 +58,21 @@ impl Circuit {
 
     pub(super) const fn is_open(&self) -> bool {
         self.open.is_some()
+    }
+
+    /// Whether it is open, and the next turn needs a timed probe.
+    pub(super) fn awaits_probe(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.permits == 0)
+    }
+
+    pub(super) fn is_weak(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.is_weak)
+    }
+
+    /// Whether the next probe takes the oldest untried group. After a success, the newest is the most likely to be
+    /// healthy.
+    pub(super) fn probes_oldest(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.permits == 0 && open.oldest_next)
     }
 
     /// When the next turn may start.
@@ -67,37 +90,47 @@ impl Circuit {
     pub(super) fn started(&mut self, now: Nanos) {
         match &mut self.open {
             Some(open) if open.permits > 0 => open.permits -= 1,
-            Some(open) => open.next_probe = now.saturating_add(open.probe_every),
+            Some(open) => {
+                open.next_probe = now.saturating_add(open.probe_every);
+                open.oldest_next = !open.oldest_next;
+            }
             None => {}
         }
     }
 
     pub(super) fn failed(
         &mut self,
-        TenantFailure { evidence, is_unavailable, is_common, error }: TenantFailure<'_>,
+        TenantFailure { evidence, is_unavailable, is_common, is_last, error }: TenantFailure<'_>,
         (min_groups, probe_every): (usize, Nanos),
         now: Nanos,
     ) {
-        let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_common);
+        let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_weak);
         if !is_own {
             self.evidence.extend(evidence.filter(|group| !self.evidence.contains(group)));
+            if evidence.is_some() {
+                let (_, groups) = self.streak.get_or_insert((now, 0));
+                *groups = (*groups + 1).min(self.evidence.len() as u64);
+            }
             is_own = is_unavailable || self.evidence.len() >= min_groups;
         }
+        let is_early = |(since, groups): (Nanos, u64)| now - since < groups * GRACE_PER_GROUP;
+        let has_grace = (is_last || self.is_open()) && self.streak.is_some_and(is_early);
         if is_own {
             self.evidence = VecDeque::new();
-        } else if !is_common {
+        } else if !is_common && !has_grace {
             self.open = None;
             return;
         }
         let next_probe = now.saturating_add(probe_every);
         let new = || Box::new(Open { probe_every, next_probe, ..Open::default() });
         let open = self.open.get_or_insert_with(new);
-        (open.is_common, open.failed_at) = (!is_own, now);
+        (open.is_weak, open.failed_at) = (!is_own, now);
         truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
     }
 
     /// Returns true if the success has closed the breaker. `enough` successes do.
     pub(super) fn succeeded(&mut self, enough: usize, now: Nanos) -> bool {
+        self.streak = None;
         let Some(open) = &mut self.open else {
             self.evidence.pop_front();
             return false;

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
+use super::outage::Outage;
 use super::share::average;
 use super::{TenantFailure, Tenants};
 use crate::executor::chains::Chains;
 use crate::executor::chains::timers::Timeline;
-use crate::executor::{TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId};
+use crate::executor::{Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId};
 use crate::types::{GroupKey, TenantRule};
 
 impl Chains {
@@ -48,6 +49,28 @@ impl Chains {
         changed
     }
 
+    /// The consumer's circuit breaker has opened or closed.
+    pub(crate) fn set_outage(&mut self, is_open: bool, now: Instant) {
+        let Some(tenants) = self.tenants_at(now) else { return };
+        let breaker = tenants.options.breaker.filter(|_| is_open);
+        tenants.outage = breaker.map(|(_, every)| Outage::new(Timeline::span(every), tenants.now));
+        tenants.reconfigure(None);
+    }
+
+    /// Whether any tenant has records that wait for its circuit breaker. Takes time linear in the tenants.
+    pub(crate) fn is_any_tenant_down(&self) -> bool {
+        let mut all = self.tenants.iter().flat_map(|tenants| &tenants.all);
+        all.any(|tenant| tenant.circuit.is_open() && tenant.has_work())
+    }
+
+    /// Whether the tenant of a group that has records is paused, or its circuit breaker is open.
+    pub(crate) fn is_tenant_stopped(&self, scope: &Scope) -> bool {
+        let Some(tenants) = &self.tenants else { return false };
+        let chain = self.find(scope).filter(|chain| self.groups.get(*chain).len > 0);
+        let state = chain.map(|chain| tenants.state(tenants.of(chain)));
+        matches!(state, Some(TenantState::Paused | TenantState::CircuitOpen))
+    }
+
     /// A turn of this executor or of the redrive executor starts.
     pub(crate) fn tenant_turn_started(&mut self, turn: &Turn, now: Instant) {
         let chain = (!turn.is_redriven()).then(|| self.turns.chain(turn.id().index));
@@ -56,6 +79,12 @@ impl Chains {
             Some(chain) => tenants.of(chain),
             None => tenants.find_or_add(turn.group()),
         };
+        chain.into_iter().for_each(|chain| tenants.forget_failure(chain));
+        if let Some(outage) = &mut tenants.outage
+            && tenants.probed.take() == Some(id)
+        {
+            outage.started(tenants.queue.len(), tenants.now);
+        }
         let tenant = &mut tenants.all[id as usize];
         tenant.share.started(tenants.now);
         tenant.circuit.started(tenants.now);
@@ -74,9 +103,10 @@ impl Chains {
         let ((id, since), now) = (tenants.running.remove(&turn)?, tenants.now);
         let tenant = &mut tenants.all[id as usize];
         tenant.share.ended(now - since, now);
+        tenants.outage.iter_mut().filter(|_| succeeded).for_each(Outage::succeeded);
         tenants.estimate = average(tenants.estimate, now - since);
-        let turns_max = tenant.share.turns_max(tenants.concurrency).min(tenants.concurrency);
-        let enough = if tenant.has_work() { turns_max } else { 0 };
+        // Not the tenant's own limit: under a low one, its failing groups would reopen the breaker after a few turns.
+        let enough = if tenant.has_work() { tenants.concurrency } else { 0 };
         let closed = (succeeded && tenant.circuit.succeeded(enough, now)).then(|| {
             tenant.resumed_at = Some(now);
             tenant.name.clone()
@@ -92,15 +122,28 @@ impl Chains {
         failure: TenantFailure<'_>,
         now: Instant,
     ) -> Option<(GroupKey, bool, bool)> {
-        let tenants = self.tenants_at(now)?;
+        let tenants = self.tenants.as_mut()?;
+        tenants.advance(self.time.observe(now));
         let ((id, _), (min_groups, every)) =
             (*tenants.running.get(&turn)?, tenants.options.breaker?);
+        tenants.failed.extend((!turn.is_redrive()).then(|| self.turns.chain(turn.index)));
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
         tenant.circuit.failed(failure, (min_groups, Timeline::span(every)), tenants.now);
         let result = (tenant.name.clone(), was_open, tenant.circuit.is_open());
         tenants.update(id);
         Some(result)
+    }
+
+    /// Probes then prefer other groups, as after a failure.
+    pub(crate) fn tenant_turn_postponed(&mut self, turn: TurnId) {
+        if let Some(tenants) = &mut self.tenants
+            && tenants.options.breaker.is_some()
+            && tenants.running.contains_key(&turn)
+            && !turn.is_redrive()
+        {
+            tenants.failed.insert(self.turns.chain(turn.index));
+        }
     }
 
     /// When the last pause or outage of a running turn's tenant ended.

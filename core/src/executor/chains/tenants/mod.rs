@@ -7,6 +7,7 @@
 
 mod circuit;
 mod control;
+mod outage;
 mod share;
 
 pub(crate) use circuit::TenantFailure;
@@ -14,6 +15,7 @@ pub(crate) use circuit::TenantFailure;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use self::circuit::Circuit;
+use self::outage::Outage;
 use self::share::{Share, Usage};
 use super::chain::ChainTable;
 use super::entries::NIL;
@@ -21,6 +23,9 @@ use super::ready::{Ready, Work};
 use super::timers::Nanos;
 use crate::executor::{TenantLimits, TenantOptions, TenantState, Turn, TurnId};
 use crate::types::{GroupKey, Offset, TenantRule};
+
+/// The rank of a tenant that waits for a shared probe. They come last, in rotation.
+const PROBING: Usage = Usage::MAX;
 
 #[derive(Debug)]
 pub(super) struct Tenants {
@@ -33,8 +38,14 @@ pub(super) struct Tenants {
     free: Vec<u32>,
     /// The tenant of each chain that has records or an open turn; otherwise `NIL`.
     of_chain: Vec<u32>,
+    /// The chains whose last turn was postponed or had a transient failure. Empty without a circuit breaker.
+    failed: HashSet<u32>,
+    /// Set while the consumer's circuit breaker is open.
+    outage: Option<Outage>,
     /// The tenants that may start a turn and have a ready chain, by rank and arrival.
     queue: BTreeSet<(Usage, u64, u32)>,
+    /// The tenant whose chain was last taken out, if it was for a shared probe.
+    probed: Option<u32>,
     arrivals: u64,
     /// The rank of the last one that was chosen.
     floor: Usage,
@@ -84,7 +95,10 @@ impl Tenants {
             all: Vec::new(),
             free: Vec::new(),
             of_chain: Vec::new(),
+            failed: HashSet::new(),
+            outage: None,
             queue: BTreeSet::new(),
+            probed: None,
             arrivals: 0,
             floor: 0,
             records: 0,
@@ -153,9 +167,17 @@ impl Tenants {
     /// The chain has no records and no open turn.
     pub(super) fn detach(&mut self, chain: u32) {
         let id = self.of_chain.get_mut(chain as usize).map_or(NIL, |it| std::mem::replace(it, NIL));
+        self.forget_failure(chain);
         if id != NIL {
             self.all[id as usize].chains -= 1;
             self.update(id);
+        }
+    }
+
+    fn forget_failure(&mut self, chain: u32) {
+        // `remove` hashes even if the set is empty.
+        if !self.failed.is_empty() {
+            self.failed.remove(&chain);
         }
     }
 
@@ -194,13 +216,37 @@ impl Tenants {
         !self.all[id as usize].ready.is_empty()
     }
 
+    /// Like [`has_ready`](Self::has_ready), without the chains that have failed under its open circuit breaker.
+    pub(super) fn has_untried(&self, id: u32) -> bool {
+        let Tenant { ready, circuit, .. } = &self.all[id as usize];
+        if circuit.is_open() { ready.has_untried() } else { !ready.is_empty() }
+    }
+
+    #[inline(never)]
+    fn push(&mut self, groups: &mut ChainTable, chain: u32, work: Work) {
+        if self.all[self.of(chain) as usize].circuit.is_open() && self.failed.contains(&chain) {
+            self.with_ready(chain, |it| it.push_failed(groups, chain));
+        } else {
+            self.with_ready(chain, |it| it.push(groups, chain, work));
+        }
+    }
+
     /// Takes the next chain out.
     #[inline(never)]
     pub(super) fn pop(&mut self, groups: &mut ChainTable, now: Nanos) -> Option<u32> {
         self.advance(now);
         let &(rank, _, id) = self.next()?;
-        self.floor = self.floor.max(rank);
-        let chain = self.all[id as usize].ready.pop(groups);
+        self.probed = (rank == PROBING).then_some(id);
+        if rank != PROBING {
+            self.floor = self.floor.max(rank);
+        }
+        let Tenant { ready, circuit, .. } = &mut self.all[id as usize];
+        let chain = if circuit.is_open() {
+            ready.pop_probe(groups, circuit.probes_oldest(), |chain| self.failed.contains(&chain))
+        } else {
+            ready.restore_failed(groups);
+            ready.pop(groups)
+        };
         self.update(id);
         chain
     }
@@ -214,11 +260,19 @@ impl Tenants {
     fn next(&self) -> Option<&(Usage, u64, u32)> {
         // While all workers are busy, the turns that could take the next one count as ready.
         let free = self.concurrency.saturating_sub(self.running.len()).max(1);
-        self.queue.iter().find(|it| self.all[it.2 as usize].share.may_take(free, self.concurrency))
+        let is_probe_due = self.next_shared_probe().is_none();
+        let mut due = self.queue.iter().take_while(|it| it.0 != PROBING || is_probe_due);
+        due.find(|it| self.all[it.2 as usize].share.may_take(free, self.concurrency))
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.next_shared_probe()).min()
+    }
+
+    /// Until when tenants wait for a shared probe, if any do.
+    fn next_shared_probe(&self) -> Option<Nanos> {
+        let at = self.outage.as_ref()?.not_before();
+        (at > self.now && self.queue.last()?.0 == PROBING).then_some(at)
     }
 
     fn advance(&mut self, now: Nanos) {
@@ -276,12 +330,16 @@ impl Tenants {
         let (tenant, may_start) = (&mut self.all[id as usize], not_before <= self.now);
         let counted = if may_start { tenant.ready.records() } else { 0 };
         self.records = self.records + counted - std::mem::replace(&mut tenant.counted, counted);
-        if let Some((rank, arrival)) = tenant.place.take_if(|_| counted == 0) {
+        let is_probing = self.outage.is_some() && tenant.shares_probes();
+        let is_stale =
+            |(rank, _): &mut (Usage, u64)| counted == 0 || is_probing != (*rank == PROBING);
+        if let Some((rank, arrival)) = tenant.place.take_if(is_stale) {
             self.queue.remove(&(rank, arrival, id));
-        } else if counted > 0 && tenant.place.is_none() {
+        }
+        if counted > 0 && tenant.place.is_none() {
             self.arrivals += 1;
-            let (rank, arrival) =
-                *tenant.place.insert((tenant.share.rank(self.floor), self.arrivals));
+            let rank = if is_probing { PROBING } else { tenant.share.rank(self.floor) };
+            let (rank, arrival) = *tenant.place.insert((rank, self.arrivals));
             self.queue.insert((rank, arrival, id));
         }
         if may_start && !tenant.redrives.is_empty() {
@@ -310,6 +368,11 @@ impl Tenants {
 }
 
 impl Tenant {
+    /// Whether it needs a shared probe in an outage. Until it is known to be down, its new groups do not.
+    fn shares_probes(&self) -> bool {
+        self.circuit.awaits_probe() && !(self.circuit.is_weak() && self.ready.has_untried())
+    }
+
     fn has_work(&self) -> bool {
         !self.ready.is_empty() || !self.redrives.is_empty()
     }
@@ -321,7 +384,7 @@ impl super::Chains {
     pub(super) fn push_ready(&mut self, chain: u32, work: Work) {
         match &mut self.tenants {
             None => self.ready.push(&mut self.groups, chain, work),
-            Some(all) => all.with_ready(chain, |it| it.push(&mut self.groups, chain, work)),
+            Some(tenants) => tenants.push(&mut self.groups, chain, work),
         }
     }
 

@@ -51,10 +51,10 @@ impl Share {
         self.limits.concurrency.unwrap_or_else(|| (concurrency - reserve(concurrency)).max(1))
     }
 
-    /// Whether it may take one of the `free` workers. Without a limit of its own, it gets at most half of what is left
+    /// Whether it may take one of the `free` workers. Whatever its own limit, it gets at most half of what is left
     /// of the reserve, so that several tenants whose turns hang still leave some.
     pub(super) const fn may_take(&self, free: usize, concurrency: usize) -> bool {
-        free > reserve(concurrency) || self.running < free || self.limits.concurrency.is_some()
+        free > reserve(concurrency) || self.running < free
     }
 
     /// When the rate allows the next turn.

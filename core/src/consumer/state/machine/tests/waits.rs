@@ -71,7 +71,7 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
                 (redrive_of_paused_tenant(now), GroupState::Redriving, GroupCondition::Redriving, 0)
             }
             Wait::CrashMark => {
-                (after_crash(&[], now), GroupState::Committing, GroupCondition::Waiting, 0)
+                (after_crash(&[], now), GroupState::CrashGuard, GroupCondition::CrashGuard, 0)
             }
             Wait::Suspect => {
                 (after_crash(&[0], now), GroupState::Suspect, GroupCondition::Suspect, 0)
@@ -203,10 +203,11 @@ fn circuit_open(now: Instant) -> State {
     state
 }
 
-/// The last owner has crashed, while these records were marked.
+/// The last two owners have crashed, the last while these records were marked.
 fn after_crash(suspects: &[u64], now: Instant) -> State {
     let suspects = suspects.iter().map(|offset| (Offset::new(*offset), 1)).collect();
-    let marks = Marks { open: true, suspects, ..Marks::default() };
+    let crashed_below = Some(Offset::new(3));
+    let marks = Marks { open: true, crashed_below, suspects, ..Marks::default() };
     let progress = Progress::default().with_other_marks(&marks.to_bytes());
     state_at(Options { guarded: true, ..Options::default() }, progress, Some(Offset::new(3)), now)
 }

@@ -1,0 +1,111 @@
+//! Small cases with a known cause, which the default seeds may not draw.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::case::Condition::{self, *};
+use super::case::Setting::{self, *};
+use super::case::Step::{self, *};
+use super::case::{Case, KeySet, Layout, OnFailure, TenantFunction};
+use super::driver::run;
+
+#[test]
+fn hung_keys_stop_no_others_after_kills() {
+    for kills in 1..=4 {
+        let mut steps = vec![send(1, 1)];
+        for _ in 0..kills {
+            steps.extend([Start, WaitMs(1_000), Kill]);
+        }
+        steps.extend([Start, WaitMs(1_000), send(0, 1), Settle]);
+        let sets = vec![set(Healthy, 0..1, 10), set(Hung, 0..1, 20)];
+        check(&case(100_000, &[Breaker, KafkaLimit], sets, steps));
+    }
+}
+
+#[test]
+fn tenants_that_are_down_at_the_head_of_the_log_stop_no_others() {
+    let sets = vec![set(Healthy, 0..200, 200), set(Unavailable, 200..320, 1_200)];
+    check(&case(4_000, &[Tenants, Breaker], sets, vec![send(1, 4), send(0, 1), Settle]));
+}
+
+#[test]
+fn postponed_keys_stop_no_others_of_their_tenant_while_many_tenants_are_paused() {
+    let sets =
+        vec![set(Healthy, 0..1, 200), set(Postponed, 0..1, 500), set(TenantPaused, 1..51, 500)];
+    let steps = vec![send(1, 1), send(2, 10), Start, WaitMs(5_000), send(0, 1), Settle];
+    check(&case(4_000, &[Tenants], sets, steps));
+}
+
+#[test]
+fn many_tenants_with_a_few_blocked_keys_each_stop_no_others() {
+    let sets = vec![set(Healthy, 0..2, 10), set(Rejected, 2..102, 1_200)];
+    let steps = vec![send(1, 1), send(0, 1), Settle];
+    check(&Case { policy: OnFailure::Block, ..case(1_000, &[Tenants], sets, steps) });
+}
+
+#[test]
+fn tenants_that_hang_up_to_their_limit_leave_workers_for_others() {
+    let sets = vec![set(Healthy, 0..2, 10), set(Hung, 2..15, 390)];
+    let steps = vec![send(1, 1), Start, WaitMs(1_000), send(0, 1), Settle];
+    check(&Case {
+        tenant_concurrency: Some(20),
+        ..case(100_000, &[Tenants, Breaker], sets, steps)
+    });
+}
+
+#[test]
+fn a_tenant_that_is_down_and_fills_the_budget_stops_no_others() {
+    let sets = vec![set(Healthy, 0..2, 10), set(Failing, 2..3, 256)];
+    let steps = vec![send(1, 1), send(0, 1), Settle];
+    check(&case(256, &[Tenants, Breaker, ParkWhenFull], sets, steps));
+}
+
+#[test]
+fn keys_end_on_their_last_record_after_a_resize_and_a_change_of_the_tenant_function() {
+    for function in [TenantFunction::Removed, TenantFunction::Renamed, TenantFunction::Changed] {
+        let sets = vec![set(Healthy, 0..2, 20), set(TenantPaused, 2..3, 10)];
+        let before = [send(1, 40), send(0, 5), Settle, Resize(3), send(0, 5), Settle];
+        check(&case(256, &[Tenants], sets, [&before[..], &[Deploy(function)]].concat()));
+    }
+}
+
+#[test]
+fn a_clean_restart_repeats_nothing_after_retention_behind_a_blocked_key() {
+    let sets = vec![set(Healthy, 0..2, 100), set(Rejected, 0..1, 1), set(TenantPaused, 2..3, 10)];
+    let before = [send(1, 1), send(0, 15), Settle, send(2, 40), send(0, 5), Settle];
+    let steps = [&before[..], &[WaitMs(1_000), Trim, Stop, Trim]].concat();
+    check(&Case {
+        policy: OnFailure::Block,
+        ..case(256, &[Tenants, FileLog, Retention], sets, steps)
+    });
+}
+
+/// Each of these cases must pass without an excuse.
+fn check(case: &Case) {
+    let outcome = run(case);
+    assert_eq!(outcome.fault, None, "{case:?}");
+    assert!(!outcome.fired.iter().any(|it| it.starts_with("excuse")), "{:?}", outcome.fired);
+}
+
+fn case(budget: u64, settings: &[Setting], sets: Vec<KeySet>, steps: Vec<Step>) -> Case {
+    Case {
+        seed: 0,
+        partitions: 1,
+        budget,
+        concurrency: 256,
+        tenant_concurrency: None,
+        policy: OnFailure::Park,
+        settings: settings.iter().copied().collect(),
+        turn: Duration::from_millis(1),
+        sets,
+        steps,
+    }
+}
+
+const fn set(condition: Condition, tenants: Range<usize>, keys: usize) -> KeySet {
+    KeySet { condition, tenants, keys }
+}
+
+fn send(set: usize, records: u32) -> Step {
+    Send(vec![(set, records)], Layout::Rounds)
+}

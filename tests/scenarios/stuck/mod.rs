@@ -1,0 +1,92 @@
+//! Healthy records start while many other keys or tenants stay stuck, also after kills.
+//!
+//! These cases have up to 60,000 keys and few commands, so they have oracles of their own that take constant time per
+//! turn: `waits` for progress, and `ledger` for order, repeats and loss. All run in virtual time.
+
+mod capacity;
+mod case;
+mod draw;
+mod driver;
+mod known;
+mod ledger;
+mod member;
+mod shrink;
+mod waits;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use self::case::Case;
+use crate::{for_each_seed, seeds};
+
+#[test]
+fn healthy_records_start_while_others_are_stuck() {
+    let features = ["kill", "isolation", "tenant isolation", "breaker", "tenant breaker"];
+    check(16..34, draw::stuck, &features);
+}
+
+#[test]
+fn restarts_repeat_only_after_a_change_and_then_in_order() {
+    check(0..8, draw::restarts, &["tenant isolation", "discarded cursors", "resize"]);
+}
+
+#[test]
+fn seeds_that_found_faults_pass() {
+    // Postponed keys hide a tenant's stall, or take the probes of a consumer or a tenant. Probes hide the stall of a
+    // partition. Many small tenants beside a larger one. Isolated groups leave a partition little room. A breaker
+    // that closes too soon. Long keys in a tenant, under a size limit.
+    for seed in [740, 717, 1903, 1284, 1372, 2828, 1433, 2100] {
+        assert_eq!(driver::run(&draw::stuck(seed)).fault, None, "seed {seed}");
+    }
+    // A repeat over records that retention has deleted, and retention that passes the cursor of an isolated key.
+    for seed in [486, 810] {
+        assert_eq!(driver::run(&draw::restarts(seed)).fault, None, "seed {seed}");
+    }
+}
+
+#[derive(Default)]
+struct Totals {
+    /// In how many runs each feature had an effect.
+    fired: BTreeMap<String, u64>,
+    failed: BTreeMap<&'static str, Vec<u64>>,
+    /// The longest wait of a run that passed, and its seed.
+    longest_wait: (Duration, u64),
+}
+
+/// Runs the seeds. In the default ones, and in any thousand, each of `features` must have an effect.
+fn check(default: Range<u64>, draw: fn(u64) -> Case, features: &[&str]) {
+    let seeds = seeds(default.clone());
+    let is_sample = seeds == default || seeds.end - seeds.start >= 1000;
+    let totals = Mutex::new(Totals::default());
+    for_each_seed(seeds.clone(), |seed| {
+        if seeds.end - seeds.start == 1 {
+            println!("{:?}", draw(seed));
+        }
+        let outcome = driver::run(&draw(seed));
+        let mut totals = totals.lock().expect("not poisoned");
+        for feature in outcome.fired {
+            *totals.fired.entry(feature).or_default() += 1;
+        }
+        match outcome.fault {
+            Some(fault) => {
+                println!("seed {seed}: {}: {}\n  {:?}", fault.rule, fault.detail, draw(seed));
+                totals.failed.entry(fault.rule).or_default().push(seed);
+                if seeds.end - seeds.start == 1 {
+                    let (case, fault) = shrink::shrink(draw(seed), fault);
+                    println!("seed {seed} shrinks to {case:?}\n  {fault:?}");
+                }
+            }
+            None => totals.longest_wait = totals.longest_wait.max((outcome.longest_wait, seed)),
+        }
+    });
+    let Totals { fired, failed, longest_wait } = totals.into_inner().expect("not poisoned");
+    let count = failed.values().flatten().count();
+    println!("seeds={seeds:?} failed={count} longest wait and its seed={longest_wait:?} {fired:?}");
+    assert!(failed.is_empty(), "failing seeds: {failed:?}; shrink one with PROCESSION_SEED");
+    for feature in features.iter().filter(|_| is_sample) {
+        assert!(fired.contains_key(*feature), "no run exercised: {feature}");
+    }
+}

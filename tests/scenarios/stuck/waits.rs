@@ -1,0 +1,275 @@
+//! The rule of progress: a healthy record starts within [`START_WITHIN`], not counting the time of an [`Excuse`].
+//!
+//! It knows the settings, the sends and the handler's calls. From the consumer it takes only whether it has reported a
+//! stall.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::case::{Case, Condition, Key, Setting};
+use super::ledger::Ledger;
+
+pub(super) const START_WITHIN: Duration = Duration::from_secs(30);
+/// Beyond the documented limits, a record starts or health reports the stall within this time.
+const REPORT_WITHIN: Duration = Duration::from_secs(90);
+/// An open breaker that has tried no new key for this long is not searching.
+const PROBE_GAP: Duration = Duration::from_secs(2);
+/// The same for a tenant that shares its probes with all others that are down.
+const SHARED_PROBE_GAP: Duration = Duration::from_secs(62);
+/// Longer than the default retries of a record.
+const RETRY_GAP: Duration = Duration::from_secs(15);
+
+/// The only reasons for which a healthy record may wait longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Excuse {
+    /// Hung turns have every worker. With tenants, so many hang that each halving has used up the reserve.
+    WorkersHung,
+    /// Hung turns of its own tenant have all the workers that this tenant may use.
+    OwnTenantHung,
+    /// The record may have been running at several kills, and waits for its turn among hung suspects.
+    Suspect,
+    /// The breaker of its own tenant, or of a consumer without tenants, still finds failing keys that it had not tried.
+    BreakerSearches,
+    /// The stuck keys exceed the documented limits. Health lists the stall, or a warning has said that the record's
+    /// own tenant is down.
+    LimitReported,
+    /// The stuck keys exceed the documented limits, and the consumer still reaches new ones as others are parked.
+    LimitDrains,
+}
+
+/// A healthy record that has waited too long.
+pub(super) struct Overdue {
+    pub(super) key: usize,
+    pub(super) number: u32,
+    pub(super) rule: &'static str,
+}
+
+/// What holds at a tick.
+#[derive(Clone, Copy)]
+pub(super) struct Facts {
+    pub(super) has_tenants: bool,
+    pub(super) exceeds_limits: bool,
+    pub(super) health_reports: bool,
+    /// The crash guard is active. Its suspects count as running while they wait.
+    pub(super) is_guarded: bool,
+    /// The consumer's breaker is open.
+    pub(super) is_outage: bool,
+}
+
+/// Times are measured from the start of the run.
+pub(super) struct Waits {
+    case: Case,
+    tenants: Vec<Tenant>,
+    /// The keys that the current member has called the handler for.
+    tried: Vec<bool>,
+    /// When it last began a stuck key for the first time, and one whose failure a breaker counts.
+    reached_at: Option<Duration>,
+    probed_at: Option<Duration>,
+    excuses: BTreeSet<Excuse>,
+    /// Whether the last tick excused every waiting record for a reason that does not pass.
+    is_lasting: bool,
+    longest: Duration,
+}
+
+#[derive(Clone, Default)]
+struct Tenant {
+    /// Advances while its records wait without an excuse.
+    clock: Duration,
+    /// Its healthy records that may not have started, in the order of their sends.
+    owed: VecDeque<Owed>,
+    hung: usize,
+    hung_keys: usize,
+    is_reported_down: bool,
+    probed_at: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct Owed {
+    key: usize,
+    number: u32,
+    since: Duration,
+}
+
+impl Waits {
+    pub(super) fn new(case: &Case, keys: &[Key]) -> Self {
+        let mut tenants = vec![Tenant::default(); case.tenants()];
+        for key in keys.iter().filter(|it| it.condition == Condition::Hung) {
+            tenants[key.tenant].hung_keys += 1;
+        }
+        Self {
+            case: case.clone(),
+            tenants,
+            tried: vec![false; keys.len()],
+            reached_at: None,
+            probed_at: None,
+            excuses: BTreeSet::new(),
+            is_lasting: false,
+            longest: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn owe(&mut self, tenant: usize, key: usize, number: u32) {
+        let tenant = &mut self.tenants[tenant];
+        tenant.owed.push_back(Owed { key, number, since: tenant.clock });
+    }
+
+    /// A new member has the full time for each record.
+    pub(super) fn member_started(&mut self) {
+        self.tried.fill(false);
+        for tenant in &mut self.tenants {
+            (tenant.hung, tenant.is_reported_down) = (0, false);
+            tenant.owed.iter_mut().for_each(|it| it.since = tenant.clock);
+        }
+    }
+
+    /// A turn of a stuck key has begun.
+    pub(super) fn began(&mut self, index: usize, key: Key, now: Duration) {
+        let tenant = &mut self.tenants[key.tenant];
+        tenant.hung += usize::from(key.condition == Condition::Hung);
+        if std::mem::replace(&mut self.tried[index], true) {
+            return;
+        }
+        self.reached_at = Some(now);
+        // A probe cannot know how its key will fail.
+        if self.case.has(Setting::Breaker) {
+            (tenant.probed_at, self.probed_at) = (Some(now), Some(now));
+        }
+    }
+
+    /// A warning has said that the tenant's breaker is open.
+    pub(super) fn reported_down(&mut self, tenant: usize) {
+        self.tenants[tenant].is_reported_down = true;
+    }
+
+    /// The tenant's first waiting record is a suspect, so its records have the full time again.
+    pub(super) fn excuse_suspect(&mut self, tenant: usize) {
+        let tenant = &mut self.tenants[tenant];
+        tenant.owed.iter_mut().for_each(|it| it.since = tenant.clock);
+        self.excuses.insert(Excuse::Suspect);
+    }
+
+    pub(super) fn hang_ended(&mut self, tenant: usize) {
+        self.tenants[tenant].hung -= 1;
+    }
+
+    /// Counts the time `passed`, in which a member ran.
+    pub(super) fn tick(
+        &mut self,
+        (now, passed): (Duration, Duration),
+        facts: Facts,
+        ledger: &Ledger,
+    ) -> Result<(), Overdue> {
+        let all_hung = || self.tenants.iter().map(|it| self.hung(it, facts));
+        let (hung, hung_tenants) = (all_hung().sum(), all_hung().filter(|it| *it > 0).count());
+        self.is_lasting = true;
+        for index in 0..self.tenants.len() {
+            let owed = &mut self.tenants[index].owed;
+            while owed.front().is_some_and(|it| ledger.has_started(it.key, it.number)) {
+                owed.pop_front();
+            }
+            let Some(&Owed { key, number, since }) = owed.front() else { continue };
+            let excuse = self
+                .excuse_by_workers(index, (hung, hung_tenants), facts)
+                .or_else(|| self.excuse_by_failures(index, now, facts));
+            self.excuses.extend(excuse);
+            self.is_lasting &=
+                !matches!(excuse, None | Some(Excuse::BreakerSearches | Excuse::LimitDrains));
+            let clock = &mut self.tenants[index].clock;
+            *clock += if excuse.is_some() { Duration::ZERO } else { passed };
+            let waited = *clock - since;
+            if facts.exceeds_limits && waited > REPORT_WITHIN {
+                return Err(Overdue { key, number, rule: "a stall is not reported" });
+            } else if !facts.exceeds_limits && waited > START_WITHIN {
+                return Err(Overdue { key, number, rule: "a healthy record waits" });
+            }
+            self.longest = self.longest.max(waited);
+        }
+        Ok(())
+    }
+
+    /// How many healthy records have not started.
+    pub(super) fn waiting(&self, ledger: &Ledger) -> usize {
+        let owed = self.tenants.iter().flat_map(|it| &it.owed);
+        owed.filter(|it| !ledger.has_started(it.key, it.number)).count()
+    }
+
+    /// Whether nothing waited at the last tick.
+    pub(super) fn is_settled(&self) -> bool {
+        self.tenants.iter().all(|it| it.owed.is_empty())
+    }
+
+    pub(super) const fn is_lasting(&self) -> bool {
+        self.is_lasting
+    }
+
+    pub(super) const fn excuses(&self) -> &BTreeSet<Excuse> {
+        &self.excuses
+    }
+
+    /// The longest wait without an excuse.
+    pub(super) const fn longest(&self) -> Duration {
+        self.longest
+    }
+
+    /// The workers that the tenant's hung keys take.
+    fn hung(&self, tenant: &Tenant, facts: Facts) -> usize {
+        match (facts.is_guarded, facts.has_tenants) {
+            (false, _) => tenant.hung,
+            (true, false) => tenant.hung_keys,
+            (true, true) => tenant.hung_keys.min(self.tenant_limit()),
+        }
+    }
+
+    fn tenant_limit(&self) -> usize {
+        let workers = self.case.concurrency;
+        self.case.tenant_concurrency.unwrap_or(workers - workers / 16)
+    }
+
+    fn excuse_by_workers(
+        &self,
+        tenant: usize,
+        (hung, hung_tenants): (usize, usize),
+        facts: Facts,
+    ) -> Option<Excuse> {
+        let workers = self.case.concurrency;
+        if !facts.has_tenants {
+            return (hung >= workers).then_some(Excuse::WorkersHung);
+        }
+        let (reserve, limit) = (workers / 16, self.tenant_limit());
+        let own = self.hung(&self.tenants[tenant], facts);
+        if own >= limit || own > 0 && hung >= workers - reserve {
+            return Some(Excuse::OwnTenantHung);
+        }
+        let survived = (workers - reserve).div_ceil(limit) + reserve.ilog2() as usize;
+        (hung >= workers && hung_tenants > survived).then_some(Excuse::WorkersHung)
+    }
+
+    fn excuse_by_failures(&self, tenant: usize, now: Duration, facts: Facts) -> Option<Excuse> {
+        let within = |at: Option<Duration>, gap| at.is_some_and(|at| now <= at + gap);
+        let probed_at =
+            if facts.has_tenants { self.tenants[tenant].probed_at } else { self.probed_at };
+        let shares_probes = facts.is_outage && self.tenants[tenant].is_reported_down;
+        let probe_gap = if shares_probes { SHARED_PROBE_GAP } else { PROBE_GAP };
+        if facts.exceeds_limits && (facts.health_reports || self.tenants[tenant].is_reported_down) {
+            Some(Excuse::LimitReported)
+        } else if within(probed_at, probe_gap) && self.can_open_breaker(tenant, facts) {
+            Some(Excuse::BreakerSearches)
+        } else {
+            (facts.exceeds_limits && within(self.reached_at, RETRY_GAP))
+                .then_some(Excuse::LimitDrains)
+        }
+    }
+
+    /// Whether keys that share a breaker with this tenant fail in a way that it counts.
+    fn can_open_breaker(&self, tenant: usize, facts: Facts) -> bool {
+        let mut sets = self.case.sets.iter();
+        sets.any(|set| {
+            let counts = match set.condition {
+                Condition::Failing | Condition::Unavailable => true,
+                Condition::Hung => self.case.has(Setting::TurnTimeout),
+                _ => false,
+            };
+            counts && (!facts.has_tenants || set.tenants.contains(&tenant))
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! What the driver and the handler share, and the handler itself.
+
+use std::collections::BTreeSet;
+use std::future::{pending, poll_fn};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use procession::{Failure, Record, Runtime, Turn};
+
+use super::case::{Case, Condition, Key};
+use super::ledger::Ledger;
+use super::waits::Waits;
+use crate::history::Fault;
+
+pub(super) struct World {
+    pub(super) case: Case,
+    pub(super) keys: Vec<Key>,
+    pub(super) runtime: Arc<dyn Runtime>,
+    start: Instant,
+    healed: Shared<oneshot::Receiver<()>>,
+    state: Mutex<State>,
+}
+
+pub(super) struct State {
+    pub(super) ledger: Ledger,
+    pub(super) waits: Waits,
+    /// The first broken rule.
+    pub(super) fault: Option<Fault>,
+    /// The number of the current member. Earlier ones neither start nor finish a turn, as if their process were gone.
+    pub(super) member: u32,
+    /// The features whose effect a warning has shown.
+    pub(super) fired: BTreeSet<&'static str>,
+    /// Keys are stuck until this is dropped.
+    pub(super) stuck: Option<oneshot::Sender<()>>,
+}
+
+impl World {
+    pub(super) fn new(case: &Case, runtime: Arc<dyn Runtime>) -> Arc<Self> {
+        let (keys, (stuck, healed)) = (case.keys(), oneshot::channel());
+        let state = Mutex::new(State {
+            ledger: Ledger::new(keys.len()),
+            waits: Waits::new(case, &keys),
+            fault: None,
+            member: 0,
+            fired: BTreeSet::new(),
+            stuck: Some(stuck),
+        });
+        let (start, healed) = (runtime.now(), healed.shared());
+        Arc::new(Self { case: case.clone(), keys, runtime, start, healed, state })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.runtime.now() - self.start
+    }
+
+    pub(super) async fn sleep(&self, duration: Duration) {
+        let (at, mut timer) = (self.runtime.now() + duration, self.runtime.timer());
+        poll_fn(|cx| timer.poll_at(at, cx)).await;
+    }
+
+    /// The next record of a key, which is owed from now on.
+    pub(super) fn new_record(&self, index: usize) -> Record {
+        let (key, mut state) = (self.keys[index], self.state());
+        let number = state.ledger.send(index);
+        if key.condition == Condition::Healthy {
+            state.waits.owe(key.tenant, index, number);
+        }
+        Record::new(key.name(index), [index as u32, number].map(u32::to_le_bytes).concat())
+    }
+
+    pub(super) async fn handle(self: Arc<Self>, member: u32, turn: Turn) -> Result<(), Failure> {
+        let field = |at: usize| turn.payload()[at..at + 4].try_into().map(u32::from_le_bytes);
+        let (index, number) = (field(0).expect("a key") as usize, field(4).expect("a number"));
+        let Some(mut open) = self.begin(member, index, number) else { return pending().await };
+        if open.condition == Condition::Hung {
+            _ = self.healed.clone().await;
+        } else if !self.case.turn.is_zero() {
+            self.sleep(self.case.turn).await;
+        }
+        match open.condition {
+            Condition::Failing => return Err(Failure::transient("try again")),
+            Condition::Unavailable => return Err(Failure::unavailable("the endpoint is down")),
+            Condition::Rejected => return Err(Failure::permanent("rejected")),
+            Condition::Postponed => {
+                // About a hundred turns per second, however many keys are postponed.
+                let delay = Duration::from_millis(1_000 + 10 * self.case.stuck_keys() as u64);
+                return Err(Failure::postpone(delay));
+            }
+            _ => {}
+        }
+        if self.state().member != member {
+            pending::<()>().await;
+        }
+        open.has_succeeded = true;
+        Ok(())
+    }
+
+    fn begin(&self, member: u32, index: usize, number: u32) -> Option<OpenTurn<'_>> {
+        let (key, now, mut state) = (self.keys[index], self.elapsed(), self.state());
+        if state.member != member {
+            return None;
+        }
+        let condition = if state.stuck.is_some() { key.condition } else { Condition::Healthy };
+        if let Err(fault) = state.ledger.begin(index, number) {
+            state.fault.get_or_insert(fault);
+        }
+        match condition {
+            Condition::Healthy | Condition::Throttled => {}
+            Condition::Paused | Condition::TenantPaused => {
+                state.fault.get_or_insert_with(|| Fault::new("ran while paused", key.name(index)));
+            }
+            _ => state.waits.began(index, key, now),
+        }
+        Some(OpenTurn { world: self, member, index, condition, has_succeeded: false })
+    }
+}
+
+/// Ends the turn also if it is cancelled.
+struct OpenTurn<'a> {
+    world: &'a World,
+    member: u32,
+    index: usize,
+    condition: Condition,
+    has_succeeded: bool,
+}
+
+impl Drop for OpenTurn<'_> {
+    fn drop(&mut self) {
+        let mut state = self.world.state();
+        if state.member == self.member {
+            state.ledger.end(self.index, self.has_succeeded);
+            if self.condition == Condition::Hung {
+                state.waits.hang_ended(self.world.keys[self.index].tenant);
+            }
+        }
+    }
+}
