@@ -238,10 +238,10 @@ pub(super) fn assemble(
     KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup, source_check }))
 }
 
-/// librdkafka's metadata refresh interval. A negative value disables refreshing.
+/// How often a log that sends checks for added partitions. A negative value disables that.
 fn refresh_interval(options: &KafkaOptions) -> Duration {
     let chosen = options.settings.get("topic.metadata.refresh.interval.ms");
-    let millis = chosen.and_then(|millis| millis.parse::<i64>().ok()).unwrap_or(300_000);
+    let millis = chosen.and_then(|millis| millis.parse::<i64>().ok()).unwrap_or(10_000);
     u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis)
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,6 +19,7 @@ use super::log::KafkaLog;
 use super::members::MemberLookup;
 use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, progress_of};
 use super::seat::KafkaSeat;
+use super::topic_state::TopicState;
 use super::transactions;
 use crate::append::Outputs;
 use crate::config::client_id;
@@ -70,12 +71,15 @@ impl KafkaLog {
     /// - Setting `drain_within` raises `max.poll.interval.ms` as needed, up to a day. The default
     ///   drain is lowered to a third of a short interval, with a warning.
     /// - At a shutdown, the drain and the last commit share `drain_within`. The commit always gets
-    ///   6 s, and leaving the consumer group 12 s, or 1 s during an outage.
+    ///   6 s, and leaving the consumer group 12 s, or 1 s during an outage. A member can leave only
+    ///   between rebalances. If one lasts longer than that, the run ends with
+    ///   [`Timeout`](ErrorKind::Timeout) after its last commit.
     /// - After half a session without a successful commit, a member starts no more turns, and logs
     ///   why. This happens when brokers are unreachable, or a rebalance waits for a killed member.
     ///   Its uncommitted work is repeated only if it crashes, or another member claims the
     ///   partitions. With your own `store`, the member probes the coordinator instead.
-    /// - A member that was frozen starts nothing until a commit succeeds or a session has passed.
+    /// - A member that was frozen starts nothing until the coordinator has confirmed its membership,
+    ///   or a session has passed.
     /// - After an outage that outlasts the session, librdkafka may log that a member with a
     ///   `group.instance.id` was fenced. It then joins again by itself.
     /// - Such a static member forces a rebalance if it restarts with other topics. If partitions
@@ -115,8 +119,9 @@ impl KafkaLog {
     ///   `isolated_groups_max(0)` until all members are upgraded.
     ///
     /// # Added partitions
-    /// Members notice added partitions within 10 s and producers within five minutes, unless you set
-    /// `topic.metadata.refresh.interval.ms`. The first member that claims one reports `Warning::PartitionsChanged`, with
+    /// Members notice added partitions within 10 s, and so does a log that is sending, unless you set
+    /// `topic.metadata.refresh.interval.ms`. A member also checks its outputs whenever it claims a partition.
+    /// The first member that claims one reports `Warning::PartitionsChanged`, with
     /// any `store`, even if the topic grew while the subscription was stopped. The warning names
     /// both counts, and says whether the barrier covers the change. It is not repeated after a
     /// restart, and a new subscription gets none.
@@ -316,6 +321,13 @@ impl Membership for Member {
             PollLoop::new(client, feed, config, (inlet, task), Arc::clone(mailbox), loop_config);
         if let Some(search) = search {
             poll_loop.follow(Arc::clone(search), Arc::clone(logs));
+        } else {
+            let state = |log: &Arc<dyn Log>| {
+                let topic = log.as_any().and_then(|any| any.downcast_ref::<KafkaLog>());
+                topic.map_or_else(Weak::new, |topic| Arc::downgrade(&topic.0.state))
+            };
+            let topics = subscription.logs.iter().map(state).collect();
+            poll_loop.refresh_counts_with(TopicState::refresh_for_member(topics));
         }
         if let Some(producer) = producer {
             poll_loop.use_transactions(producer).map_err(|it| spawn_failed(operation(), &it))?;

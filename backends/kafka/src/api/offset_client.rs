@@ -272,7 +272,9 @@ impl OffsetClient {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 self.error(ErrorKind::Locked, partition).with_hint(
                     "the subscription has active members, and the broker accepts only their \
-                     commits; stop them first",
+                     commits; stop them first. A member that has crashed, or that has a \
+                     `group.instance.id`, counts until its session expires (`session.timeout.ms`, \
+                     45 s by default)",
                 )
             }
             Some(Code::OffsetMetadataTooLarge) => {

@@ -16,13 +16,15 @@ use procession_core::{
 use super::log::KafkaLog;
 use super::members::MemberLookup;
 use super::offset_client::committed_at;
-use crate::group::{Jobs, LogTable, Mailbox};
+use crate::group::{Jobs, LeaveRequest, LogTable, Mailbox};
 use crate::support::{lock, number, sleep_until};
 
 /// The interval for polling other members' commits, which Kafka does not announce.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The timeout for leaving while no broker is reachable.
 const LEAVE_WHILE_DOWN_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout for leaving after the seat was dropped.
+const LEAVE_IN_BACKGROUND_WITHIN: Duration = Duration::from_secs(12);
 
 /// Dropping it leaves the group in the background.
 pub(super) struct KafkaSeat {
@@ -107,36 +109,39 @@ impl Seat for KafkaSeat {
     }
 
     async fn leave(&self, deadline: Instant) -> Result<(), Error> {
-        let (leave, left) = oneshot::channel();
-        if self.mailbox.send(|commands| commands.leave = Some(leave)).is_none() {
-            return Ok(());
-        }
         let is_down = self.mailbox.is_down();
         let deadline =
             if is_down { deadline.min(Instant::now() + LEAVE_WHILE_DOWN_WITHIN) } else { deadline };
-        match select(left, pin!(sleep_until(deadline))).await {
-            // The sender is dropped when the client has closed.
-            Either::Left(_) => Ok(()),
-            // librdkafka does not report a failed LeaveGroup either.
-            Either::Right(_) if is_down => {
-                tracing::warn!(target: "procession::kafka", subscription = self.group,
-                    "cannot leave the consumer group because no broker is reachable; the \
-                     coordinator will remove this member after `session.timeout.ms`");
-                Ok(())
-            }
-            Either::Right(_) => Err(Error::new(ErrorKind::Timeout, "leave the consumer group")
-                .with_hint(
-                    "the group coordinator did not respond; it will remove this member after \
-                 `session.timeout.ms`",
-                )),
+        let (reply, left) = oneshot::channel();
+        if self.mailbox.send(|it| it.leave = Some(LeaveRequest { deadline, reply })).is_none() {
+            return Ok(());
         }
+        // Without a reply the poll thread has panicked, which `drive` reports.
+        if let Either::Left((Ok(true) | Err(_), _)) =
+            select(left, pin!(sleep_until(deadline))).await
+        {
+            return Ok(());
+        }
+        if !is_down && Instant::now() >= deadline {
+            return Err(Error::new(ErrorKind::Timeout, "leave the consumer group").with_hint(
+                "a rebalance is still waiting for another member, or the group coordinator did not \
+                 respond; it will remove this member after `session.timeout.ms`",
+            ));
+        }
+        let cause =
+            if is_down { "no broker is reachable" } else { "its coordinator is not reachable" };
+        tracing::warn!(target: "procession::kafka", subscription = self.group,
+            "cannot leave the consumer group because {cause}; the coordinator will remove this \
+             member after `session.timeout.ms`");
+        Ok(())
     }
 }
 
 impl Drop for KafkaSeat {
     fn drop(&mut self) {
+        let (deadline, reply) = (Instant::now() + LEAVE_IN_BACKGROUND_WITHIN, oneshot::channel().0);
         self.mailbox.send(|commands| {
-            commands.leave.get_or_insert_with(|| oneshot::channel().0);
+            commands.leave.get_or_insert(LeaveRequest { deadline, reply });
         });
     }
 }

@@ -54,7 +54,8 @@ impl KafkaLog {
     }
 
     /// Reads and changes the committed progress of the subscription `name` in this topic: seek or skip. The broker
-    /// refuses changes while the consumer group has members, including crashed ones until their sessions time out.
+    /// refuses changes while the consumer group has members, including crashed and stopped static ones until
+    /// their sessions time out.
     ///
     /// The handle keeps a connection to the group's coordinator once it has been used.
     #[must_use]

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use procession_core::{Error, LogInfo, LogUuid};
+use procession_core::{Error, LogInfo, LogUuid, PartitionId};
 
 use crate::append::SharedProducer;
 use crate::cluster::{MetadataClient, count_partitions};
 use crate::config::KafkaOptions;
+use crate::group::RefreshCounts;
 use crate::read::Reader;
 use crate::support::errors::error;
 use crate::support::{lock, spawn, time_left};
@@ -60,8 +61,23 @@ impl TopicState {
         move || state.refresh()
     }
 
+    /// For a member of these topics, by log id. Its own client finds added partitions, but does not tell the logs.
+    /// With a barrier, the owner of an old partition needs the count too: to isolate keys, order redrives and check seeks.
+    pub(super) fn refresh_for_member(topics: Vec<Weak<Self>>) -> RefreshCounts {
+        Box::new(move |owned| {
+            for (log, topic) in (0..).zip(&topics) {
+                let Some(state) = topic.upgrade() else { continue };
+                let count = state.info().partitions.get();
+                let is_new = |it: &PartitionId| it.log.get() == log && it.partition.get() >= count;
+                if state.options.growth_barrier.is_some() || owned.iter().any(is_new) {
+                    Self::refresh_in_background(topic);
+                }
+            }
+        })
+    }
+
     /// Refreshes on a background thread, unless a refresh is running. Called by the producer
-    /// thread, which must not block.
+    /// thread and the poll thread, which must not block.
     pub(super) fn refresh_in_background(this: &Weak<Self>) {
         let Some(state) = this.upgrade() else { return };
         let refresh = move || {

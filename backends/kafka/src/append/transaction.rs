@@ -8,6 +8,7 @@
 //! The offsets go first. The coordinator then refuses a member of an old generation before it has written anything,
 //! and a later owner's claim waits for the outcome.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const ABORT_WITHIN: Duration = Duration::from_secs(2);
 /// A fatal error of the client ends no wait for a delivery report.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// After a refusal, this many of the largest other outputs are tested too.
+const UNSTORED_TESTED_MAX: usize = 256;
 
 /// The outputs of each source partition, in the order to write.
 pub(crate) type Outputs = BTreeMap<PartitionId, Vec<Emitted>>;
@@ -179,15 +182,23 @@ impl TransactionalProducer {
             // transaction.
             let is_rebalancing = kind_of(failure.code) == ErrorKind::Fenced;
             if client.abort_transaction(ABORT_WITHIN).is_ok() && is_rebalancing {
-                self.client = Some(client);
+                self.reuse(client);
             }
             return Err(failure);
         }
         let deadline = Instant::now() + self.timeout;
         repeat(deadline, |left| client.commit_transaction(left))
             .map_err(|cause| TransactionFailure { is_in_doubt: true, ..cause.into() })?;
-        self.client = Some(client);
+        self.reuse(client);
         Ok(())
+    }
+
+    /// Keeps the client for the next transaction, unless one of its requests may still be under way. Brokers cannot
+    /// tell which transaction of a producer epoch such a request belongs to (KIP-890).
+    fn reuse(&mut self, client: Producer<Output>) {
+        if !client.responses().has_unanswered_write() {
+            self.client = Some(client);
+        }
     }
 
     /// Refuses the outputs that `append` would.
@@ -212,6 +223,11 @@ impl TransactionalProducer {
     ) -> Result<(), TransactionFailure> {
         client.begin_transaction()?;
         repeat(deadline, |left| client.send_offsets(&offsets, &group, left))?;
+        if client.responses().has_unfenced_offsets() {
+            let reason = "`exactly_once` needs Kafka 2.5 or later, because older brokers accept the transaction of a \
+                          member that has lost its partitions; upgrade the brokers, or remove `exactly_once`";
+            return Err(CallError::new(Code::UnsupportedVersion, reason).into());
+        }
         let outputs = outputs.into_iter().flat_map(|(source, outputs)| {
             outputs.into_iter().enumerate().map(move |(index, mut emitted)| {
                 emitted.record = encode_timestamp(emitted.record);
@@ -257,9 +273,15 @@ impl TransactionalProducer {
         // One bad record gives its code to its whole batch.
         let is_ambiguous =
             |batch: &FailedBatch| batch.len() > 1 && batch.iter().all(|it| blames_a_record(it.1));
-        let (ambiguous, mut clear): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_ambiguous);
-        if !ambiguous.is_empty() {
-            clear.extend(self.send_singly(&ambiguous).unwrap_or_default());
+        let (ambiguous, clear): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_ambiguous);
+        let (mut blamed, mut unstored): (FailedBatch, FailedBatch) =
+            clear.into_iter().flatten().partition(|(_, code)| blames_a_record(*code));
+        if !ambiguous.is_empty() || !blamed.is_empty() {
+            // The first refusal ends a transaction, and each round of refusals repeats turns. So look for more now.
+            unstored.sort_by_key(|(output, _)| Reverse(output.emitted.record.size_bytes()));
+            unstored.truncate(UNSTORED_TESTED_MAX);
+            let suspects = ambiguous.iter().flatten().cloned().chain(unstored);
+            blamed.extend(self.send_singly(suspects.collect()));
         }
         let refuse = |(output, code): (Arc<Output>, Code)| {
             let Output { source, index, emitted, .. } = &*output;
@@ -267,8 +289,7 @@ impl TransactionalProducer {
                 error(kind_of_refusal(code), &self.logs[emitted.log].info(), emitted.partition);
             (*source, *index, error.with_hint(format!("the broker refused this output: {code}")))
         };
-        let blamed = clear.into_iter().flatten().filter(|(_, code)| blames_a_record(*code));
-        let refused: Vec<_> = blamed.map(refuse).collect();
+        let refused: Vec<_> = blamed.into_iter().map(refuse).collect();
         if let Some(batch) = ambiguous.first().filter(|_| refused.is_empty()) {
             let bytes = batch.iter().map(|(output, _)| output.emitted.record.size_bytes()).sum();
             let (code, records) = (batch[0].1, batch.len());
@@ -278,15 +299,34 @@ impl TransactionalProducer {
         refused
     }
 
-    /// Sends each record in a batch of its own, in a transaction that is never committed. Returns those that fail.
-    fn send_singly(&self, batches: &[FailedBatch]) -> Option<Vec<FailedBatch>> {
-        let client = self.open(self.config.clone().set("batch.num.messages", "1")).ok()?;
-        client.begin_transaction().ok()?;
-        let outputs = batches.iter().flatten().map(|(output, _)| Arc::clone(output));
-        let failed = send(&client, outputs, Instant::now() + self.timeout).err();
-        // If this fails, the next client aborts it.
-        let _ = client.abort_transaction(ABORT_WITHIN);
-        Some(failed?.batches)
+    /// Sends each record in a batch of its own, in transactions that are never committed. Returns those that are
+    /// refused.
+    fn send_singly(&self, mut suspects: FailedBatch) -> FailedBatch {
+        let mut refused = Vec::new();
+        if suspects.is_empty() {
+            return refused;
+        }
+        let Ok(client) = self.open(self.config.clone().set("batch.num.messages", "1")) else {
+            return refused;
+        };
+        let deadline = Instant::now() + self.timeout;
+        while !suspects.is_empty()
+            && Instant::now() < deadline
+            && client.begin_transaction().is_ok()
+        {
+            let failed =
+                send(&client, suspects.drain(..).map(|(output, _)| output), deadline).err();
+            // If this fails, the next client aborts it.
+            let _ = client.abort_transaction(ABORT_WITHIN);
+            let failed = failed.into_iter().flat_map(|it| it.batches).flatten();
+            let blamed: FailedBatch;
+            (blamed, suspects) = failed.partition(|(_, code)| blames_a_record(*code));
+            if blamed.is_empty() {
+                break;
+            }
+            refused.extend(blamed);
+        }
+        refused
     }
 }
 
@@ -306,11 +346,10 @@ fn send(
 ) -> Result<(), Incomplete> {
     let (mut unreported, mut batches, mut last_stored) = (0_usize, Vec::new(), None);
     for output in outputs {
-        if let Err(code) = client.send(&output) {
-            batches.push(vec![(output, code)]);
-            break;
+        match client.send(&output) {
+            Ok(()) => unreported += 1,
+            Err(code) => batches.push(vec![(output, code)]),
         }
-        unreported += 1;
     }
     while unreported > 0 && client.fatal().is_none() && Instant::now() < deadline {
         if !batches.is_empty() {

@@ -14,7 +14,7 @@ use procession_core::{
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::append::{Outputs, TransactionFailure};
-use crate::native::{PartitionOffset, Queue};
+use crate::native::{GroupMember, PartitionOffset, Queue};
 use crate::offsets::DecodedCommit;
 use crate::support::{clock, lock, time_left};
 
@@ -48,8 +48,7 @@ pub(crate) struct Commands {
     pub(crate) claims: Vec<ClaimRequest>,
     pub(crate) commits: Vec<(CommitRequest, Outputs)>,
     pub(crate) lookups: Vec<LookupResult>,
-    /// Dropped when the member has left.
-    pub(crate) leave: Option<oneshot::Sender<()>>,
+    pub(crate) leave: Option<LeaveRequest>,
     /// The poll thread has been woken for these commands.
     notified: bool,
 }
@@ -61,6 +60,9 @@ pub(crate) type LogTable = Arc<Mutex<Vec<Arc<LogInfo>>>>;
 
 /// Returns the logs that match a pattern now. Blocks.
 pub(crate) type Search = Arc<dyn Fn() -> Result<Vec<Arc<dyn Log>>, Error> + Send + Sync>;
+
+/// Starts to refresh the partition counts that a member relies on, given the partitions that it owns. Does not block.
+pub(crate) type RefreshCounts = Box<dyn Fn(&BTreeSet<PartitionId>) + Send>;
 
 /// The result of a [`Search`].
 pub(crate) struct Sources(pub(crate) Vec<Arc<dyn Log>>);
@@ -87,6 +89,15 @@ pub(crate) struct CommitRequest {
     pub(crate) reply: oneshot::Sender<Vec<Committed>>,
 }
 
+/// A request to leave the group and close the client.
+#[derive(Debug)]
+pub(crate) struct LeaveRequest {
+    /// Until when a rebalance is waited for.
+    pub(crate) deadline: Instant,
+    /// Sent when the client has closed: `false` if the group may keep waiting for the member.
+    pub(crate) reply: oneshot::Sender<bool>,
+}
+
 /// The result of a request that ran on a lookup thread.
 #[derive(Debug)]
 pub(crate) enum LookupResult {
@@ -106,6 +117,8 @@ pub(crate) enum LookupResult {
     Ends(HashMap<(String, i32), u64>),
     /// Whether the coordinator has answered a probe.
     Probed(bool),
+    /// When the group's members were requested, on [`clock::now`], and the members; none after a failure.
+    Members(Duration, Vec<GroupMember>),
     /// The topics that match the pattern.
     Matched(Result<Sources, Error>),
     /// The transaction for the tracker's commit with this id has ended.

@@ -7,7 +7,9 @@ mod commands;
 mod driver;
 mod state;
 
-pub(crate) use commands::{ClaimRequest, CommitRequest, LogTable, Mailbox, Search};
+pub(crate) use commands::{
+    ClaimRequest, CommitRequest, LeaveRequest, LogTable, Mailbox, RefreshCounts, Search,
+};
 #[cfg(test)]
 pub(crate) use driver::testing::RecordingInlet;
 pub(crate) use driver::{Jobs, JoinConfig, LoopConfig, PollLoop, job_channel};

@@ -13,7 +13,7 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, Metadata, metadata, start};
 use super::code::{self, RawCode, outcome};
-use super::event::locations;
+use super::event::{allow_new_group, locations};
 use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
@@ -200,7 +200,9 @@ impl Consumer {
     ) -> KafkaResult<TopicPartitionList> {
         self.request(within, |timeout| {
             // SAFETY: client and list are alive.
-            result(unsafe { code::rd_kafka_committed(self.native(), list.ptr(), millis(timeout)) })
+            let code =
+                unsafe { code::rd_kafka_committed(self.native(), list.ptr(), millis(timeout)) };
+            allow_new_group(result(code))
         })
         .map_err(KafkaError::OffsetFetch)?;
         Ok(list)

@@ -159,6 +159,17 @@ pub(super) unsafe fn found(
             String::from_utf8_lossy(bytes).into_owned()
         });
         let locations = locations(list).into_iter();
-        locations.zip(texts).map(|((location, result), text)| (location, text, result)).collect()
+        locations
+            .zip(texts)
+            .map(|((location, result), text)| (location, text, allow_new_group(result)))
+            .collect()
+    }
+}
+
+/// Kafka answers an OffsetFetch for a group that does not exist with no offsets. Other brokers send an error.
+pub(super) fn allow_new_group(result: Result<(), Code>) -> Result<(), Code> {
+    match result {
+        Err(Code::GroupIdNotFound) => Ok(()),
+        result => result,
     }
 }

@@ -13,7 +13,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::admin::{response, send_to_coordinator};
 use super::code;
 use super::consumer::Consumer;
-use super::event::{CommittedOffset, Event, found};
+use super::event::{CommittedOffset, Event, allow_new_group, found};
 use super::ffi::array;
 use super::queue::Queue;
 use crate::support::time_left;
@@ -43,8 +43,10 @@ pub(crate) fn committed_by(
     }
     let mut answers = vec![Vec::new(); groups.len()];
     for _ in groups {
-        let (id, answer) = group_offsets(&response(&queue, time_left(deadline))?)?;
-        answers[id] = answer;
+        match response(&queue, time_left(deadline)).and_then(|event| group_offsets(&event)) {
+            Ok((id, answer)) => answers[id] = answer,
+            Err(code) => allow_new_group(Err(code))?,
+        }
     }
     Ok(answers)
 }

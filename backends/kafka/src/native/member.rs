@@ -11,7 +11,7 @@ use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings::{self, rd_kafka_resp_err_t, rd_kafka_topic_partition_list_t};
@@ -22,15 +22,19 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode, outcome};
-use super::event::{EventKind, locations};
+use super::event::{EventKind, allow_new_group, locations};
 use super::feed::{Callbacks, Feed};
 use super::ffi::{array, logged, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
+use super::responses::{Responses, watch};
 use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
 use crate::support::lock;
+
+/// How often leaving checks the member id. No event says that it was cleared.
+const CHECK_LEFT_EVERY: Duration = Duration::from_millis(10);
 
 /// Dropping it leaves the group, which blocks on the coordinator.
 pub(crate) struct GroupClient {
@@ -63,10 +67,17 @@ struct MemberContext {
     /// The first topic whose id has changed.
     recreated: OnceLock<String>,
     rebootstrap: Rebootstrap,
+    responses: Arc<Responses>,
     tokens: Option<Arc<Tokens>>,
 }
 
 impl ClientContext for MemberContext {}
+
+impl AsRef<Responses> for MemberContext {
+    fn as_ref(&self) -> &Responses {
+        &self.responses
+    }
+}
 
 impl Context for MemberContext {
     const LOG: unsafe extern "C" fn(
@@ -91,6 +102,7 @@ impl GroupClient {
         // SAFETY: the configuration is ours until the client takes it over. Each callback is given the
         // context of the client, an `MemberContext`, which lives as long as the client.
         unsafe {
+            watch::<MemberContext>(&native);
             bindings::rd_kafka_conf_set_rebalance_cb(native.ptr(), Some(rebalance));
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
             bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
@@ -130,6 +142,35 @@ impl GroupClient {
         // SAFETY: the client is alive.
         result(unsafe { bindings::rd_kafka_unsubscribe(self.native()) })?;
         self.subscribe(topics)
+    }
+
+    /// Answers rebalances until librdkafka has sent `LeaveGroup`, which clears the member id, or until the deadline.
+    /// For a member of a classic protocol that is not static. Dropping the client waits for the response.
+    ///
+    /// Closing alone is not enough during a rebalance. librdkafka 2.16 then sends no `LeaveGroup` for a member without
+    /// partitions, and that of any other member can time out behind its `JoinGroup`.
+    pub(crate) fn leave(&self, feed: &mut Feed, deadline: Instant) {
+        let nothing = TopicPartitionList::new();
+        while self.member_info().member_id.is_some() && Instant::now() < deadline {
+            // It is postponed during a rebalance, and repeated in case that fails with its coordinator.
+            // SAFETY: the client is alive.
+            unsafe { bindings::rd_kafka_unsubscribe(self.native()) };
+            // After an error, the deadline ends the wait.
+            match feed.next(CHECK_LEFT_EVERY, 1) {
+                Some(EventKind::Assign(_)) if self.is_incremental() => {
+                    let _ = self.incremental_assign(&nothing);
+                }
+                Some(EventKind::Assign(_)) => _ = self.assign(&nothing),
+                // SAFETY: the client is alive.
+                Some(EventKind::Revoke(_)) => unsafe { unassign_all(self.native()) },
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    /// They can still be read after the client has closed.
+    pub(crate) fn responses(&self) -> Arc<Responses> {
+        Arc::clone(&self.client.context().responses)
     }
 
     /// A topic that was recreated while this client read it. Brokers from Kafka 3.1 on are asked for records by
@@ -225,7 +266,9 @@ impl GroupClient {
         within: Duration,
     ) -> Result<(), Code> {
         // SAFETY: both are alive.
-        result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis(within)) })
+        let code =
+            unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis(within)) };
+        allow_new_group(result(code))
     }
 
     /// The committed leader epoch of each partition of the list, in order; negative where there is none.

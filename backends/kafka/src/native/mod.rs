@@ -21,6 +21,7 @@ mod partitioner;
 mod producer;
 mod queue;
 mod rebootstrap;
+mod responses;
 mod topics;
 mod transactions;
 

@@ -19,6 +19,7 @@ use super::code::{self, RawCode};
 use super::event::{Event, EventKind};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
+use super::responses::{Responses, watch};
 use crate::config::{Config, Tokens};
 use crate::support::errors::{is_auth_failure, is_throttling, kind_of};
 use crate::support::logging::log_transient;
@@ -61,6 +62,7 @@ pub(crate) struct Producer<T: Outgoing> {
 struct Shared {
     /// Produce requests written to a socket.
     requests: AtomicU64,
+    responses: Responses,
     tokens: Option<Arc<Tokens>>,
 }
 
@@ -89,8 +91,10 @@ impl<T: Outgoing> Producer<T> {
         let events = bindings::RD_KAFKA_EVENT_DR
             | bindings::RD_KAFKA_EVENT_STATS
             | bindings::RD_KAFKA_EVENT_ERROR;
-        // SAFETY: the configuration is ours until the client takes it; the name is copied.
+        // SAFETY: the configuration is ours until the client takes it; the name is copied. The client's
+        // context is a `Shared`.
         unsafe {
+            watch::<Shared>(&native);
             bindings::rd_kafka_conf_set_events(native.ptr(), events);
             bindings::rd_kafka_conf_interceptor_add_on_new(
                 native.ptr(),
@@ -99,7 +103,8 @@ impl<T: Outgoing> Producer<T> {
                 ptr::null_mut(),
             );
         }
-        let shared = Shared { requests: AtomicU64::new(0), tokens: config.tokens() };
+        let (requests, responses) = Default::default();
+        let shared = Shared { requests, responses, tokens: config.tokens() };
         let client = start(&config, native, RDKafkaType::RD_KAFKA_PRODUCER, shared)?;
         let topics = topics.iter().map(|topic| Topic::new(&client, topic));
         let topics = topics.collect::<Result<_, _>>().map_err(KafkaError::Global)?;
@@ -225,6 +230,10 @@ impl<T: Outgoing> Producer<T> {
         found.topics.into_iter().try_for_each(|(_, partitions)| partitions.map(drop))
     }
 
+    pub(crate) fn responses(&self) -> &Responses {
+        &self.client.context().responses
+    }
+
     pub(super) fn native(&self) -> *mut rd_kafka_t {
         self.client.native_ptr()
     }
@@ -296,6 +305,12 @@ impl<T: Outgoing> Drop for Producer<T> {
 }
 
 impl ClientContext for Shared {}
+
+impl AsRef<Responses> for Shared {
+    fn as_ref(&self) -> &Responses {
+        &self.responses
+    }
+}
 
 impl Context for Shared {
     fn tokens(&self) -> Option<&Tokens> {

@@ -199,8 +199,10 @@ fn records_that_are_removed_under_a_running_member_are_skipped_as_chosen() {
         .set("fetch.message.max.bytes", 1000)
         .set("queued.min.messages", 1)
         .set("queued.max.messages.kbytes", 1);
-    // Few records at a time, so that those in the middle are not read when they are removed.
-    site.append(0, (0..100).map(|n| Record::new(format!("{n}"), vec![b'x'; 100_000])));
+    // A member reads up to 20 MiB ahead, so it has not read the records in the middle when they are removed.
+    for from in (0..100).step_by(25) {
+        site.append(0, (from..from + 25).map(|n| Record::new(format!("{n}"), vec![b'x'; 400_000])));
+    }
     let open = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let gate = Arc::clone(&open);
     let builder =

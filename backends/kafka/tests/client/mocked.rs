@@ -360,3 +360,19 @@ fn reading_needs_no_right_to_a_group() {
     block_on(log.append(Batch::one(P0, numbered(0))));
     assert_eq!(stored(&log), [0]);
 }
+
+/// Kafka answers with no offsets instead.
+#[test]
+fn a_group_that_the_broker_does_not_find_has_no_progress() {
+    let cluster = crate::support::Cluster::new(1);
+    let site = crate::support::Site::mocked(&cluster, "new-group", 2);
+    site.fill(4, 1);
+    let not_found = [Answer::RD_KAFKA_RESP_ERR_GROUP_ID_NOT_FOUND; 1000];
+    cluster.faults().request_errors(Api::OffsetFetch, &not_found);
+    let log = site.log();
+    assert_eq!(block_on(log.store().list_of(&site.subscription, &[log.info()])).unwrap(), []);
+    assert_eq!(block_on(log.lag(&site.subscription)).unwrap().iter().sum::<u64>(), 4);
+    let member = site.join("m1", Duration::ZERO);
+    site.story.wait_for(4);
+    assert_eq!(member.leave().records_done, 4);
+}

@@ -2,6 +2,8 @@
 //! transaction. A proxy holds back or changes the broker's responses.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
@@ -514,6 +516,41 @@ fn an_output_that_the_broker_refuses_fails_its_record_and_publishes_none_of_its_
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn many_refused_outputs_are_parked_after_few_repeats() {
+    let mut pipe = Pipe::new("many-refused");
+    pipe.target = Site::at(broker(), "small").set("compression.type", "lz4");
+    let limit = [("max.message.bytes", "20000")];
+    block_on(Admin::new(&broker()).create(&pipe.target.topic, 3, &limit));
+    pipe.output = Output::new(pipe.target.log());
+    pipe.send((0..160).map(|n| format!("g{n}")));
+    let parked = Site::new(&broker(), "parked", PARTITIONS).log();
+    let (warn, warnings) = channel();
+    let builder = pipe.builder("m1").on_exhausted(Policy::park(parked.clone()));
+    let builder = builder.on_warning(move |it| drop(warn.send(it.to_string())));
+    let member = pipe.start(builder, |turn, output| async move {
+        if !number(turn.record()).is_multiple_of(4) {
+            return Ok(());
+        }
+        let noise = (0..8_000_u32).flat_map(|n| crc32fast::hash(&n.to_be_bytes()).to_be_bytes());
+        let key = turn.group().unwrap().to_string();
+        turn.emit(&output, Record::new(key, noise.collect::<Vec<_>>()))
+    });
+    // After each refusal librdkafka takes half a second to get a new producer epoch, so each letter has its own deadline.
+    for letters in 1..=40 {
+        member.wait("letter", |handle| handle.counts().records_parked >= letters);
+    }
+    pipe.site.wait_for_commits(PARTITIONS, 160);
+    pipe.expect(|number| !number.is_multiple_of(4));
+    member.leave();
+    assert_eq!(block_on(Letters::new(parked).list()).unwrap().len(), 40);
+    let warnings: Vec<_> = warnings.try_iter().collect();
+    let count = |text| warnings.iter().filter(|it| it.contains(text)).count();
+    assert_eq!((count("the process ended"), count("unclean stops")), (0, 0));
+    assert!(count("dropping its unsent outputs") < 40, "{warnings:#?}");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_batch_that_fails_halfway_keeps_the_outputs_of_its_finished_records() {
     let pipe = Pipe::new("batches");
     pipe.fill(12);
@@ -674,4 +711,81 @@ fn an_output_that_is_acknowledged_without_an_offset_is_sent_again() {
     let want = Want { partition: Partition::new(0), from: Offset::ZERO, max: Budget::MAX };
     let chunks = block_on(target.read(&[want], Budget::MAX)).unwrap();
     assert_eq!(Vec::from_iter(chunks.iter().flat_map(|it| &it.records).map(number)), [2]);
+}
+
+/// The producer sends a request again after its connection breaks. The first copy then reaches the broker in the
+/// middle of a later transaction, as in KIP-890.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_commit_request_that_arrives_late_does_not_end_the_next_transaction() {
+    let pipe = Pipe::new("late-commit");
+    let (late, has_produced) = (Mutex::new(None), AtomicBool::new(false));
+    let steps = Arc::new(AtomicU32::new(0));
+    let step = Arc::clone(&steps);
+    let brokers = proxy(&broker(), move |request, response| {
+        let begins = |n| step.compare_exchange(n, n + 1, SeqCst, SeqCst).is_ok();
+        if request.is(Api::EndTxn) && has_produced.load(SeqCst) && begins(0) {
+            *late.lock().unwrap() = Some(request.0.clone());
+            response.clear();
+        } else if request.is(Api::Produce) && has_produced.swap(true, SeqCst) && begins(1) {
+            let request = late.lock().unwrap().take().unwrap();
+            for address in broker().split(',') {
+                let mut connection = TcpStream::connect(address).unwrap();
+                connection.write_all(&request).unwrap();
+                connection.read_exact(&mut [0; 4]).unwrap();
+            }
+        }
+    });
+    let site = pipe.site.clone().through(brokers).set("batch.num.messages", 1);
+    let behind = Pipe { site, ..pipe.clone() }.set("max.in.flight", 1);
+    let builder = behind.builder("m1").commit_every(QUICK * 100);
+    let member = pipe.start(builder, |_, _| async { Ok(()) });
+    for _ in 0..3 {
+        pipe.fill(1);
+        pipe.expect(|_| true);
+    }
+    assert_eq!(steps.load(SeqCst), 2);
+    pipe.finish([member]);
+}
+
+/// A late copy of any of these would change the next transaction, if that had the same producer epoch.
+#[test]
+fn a_producer_is_replaced_after_any_request_of_a_transaction_was_sent_again() {
+    let run = |step| {
+        let cluster = Cluster::new(1);
+        let site = Site::mocked(&cluster, "source", 1);
+        let output = Output::new(Site::mocked(&cluster, "target", 1).log());
+        let producers = Arc::new(AtomicU32::new(0));
+        let count = Arc::clone(&producers);
+        let brokers = proxy(&cluster.brokers(), move |request, _| {
+            count.fetch_add(request.is(Api::InitProducerId).into(), SeqCst);
+        });
+        site.fill(1, 1);
+        let builder = site.through(brokers).set("session.timeout.ms", 45_000).builder("m1");
+        let consumer = builder.output(&output).exactly_once().build().unwrap();
+        cluster.faults().request_errors(step, &[Answer::RD_KAFKA_RESP_ERR__TRANSPORT]);
+        let handler =
+            move |turn: Turn| std::future::ready(turn.emit(&output, Record::new("a", "1")));
+        let member = Member::start(consumer, |consumer| block_on(consumer.run(handler)));
+        member.wait("second producer", |handle| {
+            handle.counts().outputs_sent == 1 && producers.load(SeqCst) > 1
+        });
+        member.leave();
+    };
+    thread::scope(|scope| STEPS.into_iter().for_each(|step| _ = scope.spawn(move || run(step))));
+}
+
+/// Before Kafka 2.5, a transaction's offsets do not name their member, so no broker can refuse those of a zombie.
+#[test]
+fn brokers_that_cannot_fence_a_transaction_are_refused() {
+    let cluster = Cluster::new(1);
+    cluster.faults().apiversion(Api::TxnOffsetCommit, Some(0), Some(2)).unwrap();
+    let site = Site::mocked(&cluster, "source", 1);
+    let output = Output::new(Site::mocked(&cluster, "target", 1).log());
+    site.fill(1, 1);
+    let builder = site.builder("m1").output(&output).exactly_once().until_end();
+    let error = site.run(builder, |_| async {}).end().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+    assert!(error.to_string().contains("Kafka 2.5"), "{error}");
+    assert_eq!(site.story.steps(), []);
 }

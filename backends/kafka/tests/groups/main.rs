@@ -13,6 +13,7 @@ mod growing;
 mod growth;
 mod isolation;
 mod leases;
+mod leaving;
 mod letters;
 mod members;
 mod names;

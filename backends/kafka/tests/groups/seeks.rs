@@ -111,3 +111,15 @@ fn a_partition_is_moved_while_another_is_handed_over_and_a_hung_record_is_skippe
     second.leave();
     assert_eq!((site.story.done().len(), site.story.repeats(), site.committed_total(2)), (2, 0, 4));
 }
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_seek_after_a_static_member_has_stopped_says_that_its_session_must_expire() {
+    let site = Site::new(&crate::support::broker(), "static-seek", 1);
+    site.fill(1, 1);
+    let member = site.clone().set("group.instance.id", "one").set("session.timeout.ms", 45_000);
+    assert_eq!(member.finish("m1"), 1);
+    let offsets = site.log().offsets(&*site.subscription);
+    let error = block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap_err().to_string();
+    assert!(error.contains("`group.instance.id`") && error.contains("session"), "{error}");
+}

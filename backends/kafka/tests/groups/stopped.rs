@@ -6,14 +6,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::{Error, Record, Turn};
 use procession_kafka::KafkaLog;
+use procession_memory::MemoryStore;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Cluster, PATIENCE, Site, sleep, variable};
+use crate::support::{Cluster, PATIENCE, Site, broker, sleep, variable};
 
 const NAME: &str = "stopped::a_process_that_was_stopped_starts_nothing_that_was_taken_away";
 const WORK: Duration = Duration::from_millis(20);
@@ -27,8 +28,7 @@ fn a_process_that_was_stopped_starts_nothing_that_was_taken_away() {
     let site = Site::mocked(&cluster, "stopped", 2).set("session.timeout.ms", 1500);
     let groups = 200;
     site.fill(groups, 1);
-    let child =
-        Stopped::start(&format!("{} {} {}", cluster.brokers(), site.topic, site.subscription));
+    let child = Stopped::start(&cluster.brokers(), &site, 1500, "kafka");
     for _ in 0..5 {
         child.begun();
     }
@@ -51,14 +51,49 @@ fn a_process_that_was_stopped_starts_nothing_that_was_taken_away() {
     assert!(begun.len() <= 3, "it went on with {begun:?}");
 }
 
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_idle_member_that_was_stopped_within_its_session_continues_without_waiting_for_another() {
+    const SESSION: Duration = Duration::from_secs(14);
+    let run = |store| {
+        let site = Site::new(&broker(), "idle", 1);
+        let child = Stopped::start(&broker(), &site, SESSION.as_millis(), store);
+        site.append(0, [Record::new("k", "first")]);
+        assert_eq!(child.begun(), "first");
+        // Its next commit would confirm the membership.
+        if store == "kafka" {
+            site.wait_for_commits(1, 1);
+        }
+        child.signal(Signal::STOP);
+        block_on(sleep(SESSION / 2));
+        site.append(0, [Record::new("k", "second")]);
+        let resumed = Instant::now();
+        child.signal(Signal::CONT);
+        // With its own store, the first may run again if a slow machine has let the session expire.
+        while child.begun() != "second" {}
+        assert!(resumed.elapsed() < SESSION, "with the store {store}");
+    };
+    thread::scope(|scope| {
+        for store in ["kafka", "own"] {
+            scope.spawn(move || run(store));
+        }
+    });
+}
+
 /// The second process: says what it begins.
 fn be_stopped(place: &str) {
-    let [brokers, topic, subscription] = place.split(' ').collect::<Vec<_>>()[..] else { panic!() };
+    let [brokers, topic, subscription, session_ms, store] =
+        place.split(' ').collect::<Vec<_>>()[..]
+    else {
+        panic!()
+    };
     let log = KafkaLog::connect(brokers, topic)
-        .set("session.timeout.ms", "1500")
+        .set("session.timeout.ms", session_ms)
         .set("heartbeat.interval.ms", "200");
     let log = log.connect_blocking().unwrap();
-    let consumer = log.subscribe(subscription).concurrency(1).build().unwrap();
+    let builder = log.subscribe(subscription).concurrency(1);
+    let builder = if store == "own" { builder.store(MemoryStore::new()) } else { builder };
+    let consumer = builder.build().unwrap();
     let ended = block_on(consumer.run(|turn: Turn| async move {
         let line = format!("begun {}\n", String::from_utf8_lossy(turn.payload()));
         std::io::stdout().write_all(line.as_bytes()).unwrap();
@@ -72,7 +107,8 @@ fn be_stopped(place: &str) {
 struct Stopped(Child, Receiver<String>);
 
 impl Stopped {
-    fn start(place: &str) -> Self {
+    fn start(brokers: &str, site: &Site, session_ms: u128, store: &str) -> Self {
+        let place = format!("{brokers} {} {} {session_ms} {store}", site.topic, site.subscription);
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", NAME, "--nocapture"]).env("PROCESSION_STOPPED", place);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();

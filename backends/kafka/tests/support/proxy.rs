@@ -33,7 +33,7 @@ impl Request {
 type Change = dyn Fn(&Request, &mut Vec<u8>) + Send + Sync;
 
 /// Stands in for all `brokers` until the process ends, and returns its addresses. `change` gets each response,
-/// which starts with its size and its correlation id.
+/// which starts with its size and its correlation id. Clearing it breaks the connection.
 pub(crate) fn proxy(
     brokers: &str,
     change: impl Fn(&Request, &mut Vec<u8>) + Send + Sync + 'static,
@@ -47,8 +47,9 @@ pub(crate) fn proxy(
     let change: Arc<Change> = Arc::new(move |request, response| {
         replace_addresses(&places, response);
         change(request, response);
-        let size = u32::try_from(response.len() - 4).unwrap().to_be_bytes();
-        response[..4].copy_from_slice(&size);
+        if let Some((size, rest)) = response.split_first_chunk_mut() {
+            *size = u32::try_from(rest.len()).unwrap().to_be_bytes();
+        }
     });
     for (broker, listener) in listeners {
         let change = Arc::clone(&change);
@@ -81,7 +82,7 @@ fn pass_on(mut client: TcpStream, mut broker: TcpStream, change: Arc<Change>) ->
         while let Ok(mut frame) = read(&mut responses) {
             let request = asked.lock().unwrap().remove(&frame[4..8]).unwrap();
             change(&request, &mut frame);
-            if client.write_all(&frame).is_err() {
+            if frame.is_empty() || client.write_all(&frame).is_err() {
                 break;
             }
         }

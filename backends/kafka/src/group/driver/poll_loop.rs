@@ -10,6 +10,7 @@
 
 mod claims;
 mod failures;
+mod leaving;
 mod lookups;
 mod pattern;
 mod rebalance;
@@ -24,7 +25,6 @@ use std::task::Context;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use futures::channel::oneshot;
 use futures::task::waker_ref;
 use procession_core::{Claim, Event, Inlet, Offset, OutOfRange, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -38,7 +38,7 @@ use super::intake::RecordIntake;
 use super::join::JoinConfig;
 use super::loop_config::LoopConfig;
 use crate::config::Protocol;
-use crate::group::commands::{Commands, LookupResult, Mailbox};
+use crate::group::commands::{Commands, LeaveRequest, LookupResult, Mailbox, RefreshCounts};
 use crate::group::state::{
     AssignmentState, CommitTracker, Connectivity, Coverage, DeferredRestarts, EpochBound,
     FetchBuffers, FlowControl, Idle, LeaderEpochs, MissingTopics, SessionLease, Starvation,
@@ -46,11 +46,7 @@ use crate::group::state::{
 };
 use crate::native::{EventKind, Feed, GroupClient, PartitionOffset};
 use crate::support::errors::from_code;
-use crate::support::{clock, number, partition_id, time_left};
-
-/// How long leaving waits for a pending join: two default heartbeat intervals, since the other
-/// members learn of the rebalance with their next heartbeat.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
+use crate::support::{clock, number, partition_id};
 
 /// How often requests are checked for a timeout while the brokers are down.
 const EXPIRE_EVERY: Duration = Duration::from_millis(250);
@@ -86,6 +82,7 @@ pub(crate) struct PollLoop {
     stalled: Vec<(Instant, PartitionId)>,
     missing: MissingTopics,
     check_ids_at: Instant,
+    refresh_counts: RefreshCounts,
     handoff: Option<Handoff>,
     restarts: DeferredRestarts,
     /// Lost partitions that are still assigned in librdkafka, with their positions.
@@ -105,7 +102,7 @@ pub(crate) struct PollLoop {
     pattern: Option<Pattern>,
     /// Set under `exactly_once`.
     transactions: Option<Transactions>,
-    leave: Option<oneshot::Sender<()>>,
+    leave: Option<LeaveRequest>,
 }
 
 /// Leaves the group, which blocks on the coordinator. Also runs after a panic, which can come from
@@ -174,6 +171,7 @@ impl PollLoop {
             stalled: Vec::new(),
             missing: MissingTopics::default(),
             check_ids_at: Instant::now() + lookups::CHECK_IDS_EVERY,
+            refresh_counts: Box::new(|_| ()),
             handoff: None,
             restarts: DeferredRestarts::default(),
             pending_unassign: Vec::new(),
@@ -186,9 +184,15 @@ impl PollLoop {
         }
     }
 
+    /// Has `refresh` called at each assignment, and at an interval: KIP-848 does not tell every member of a rebalance.
+    pub(crate) fn refresh_counts_with(&mut self, refresh: RefreshCounts) {
+        self.refresh_counts = refresh;
+    }
+
     /// Runs until the member leaves, then closes the client.
     pub(crate) fn run(mut self) {
         while self.iterate().is_continue() {}
+        self.close();
     }
 
     /// One iteration: handles commands and timers, then waits for events. Breaks to leave the
@@ -197,7 +201,6 @@ impl PollLoop {
         self.update_lease();
         self.handle_commands();
         if self.leave.is_some() {
-            self.await_join();
             return ControlFlow::Break(());
         }
         // Deliver before blocking: a command may have made room for buffered records.
@@ -211,29 +214,11 @@ impl PollLoop {
         self.check_topic_ids(now);
         self.check_unread(now);
         self.probe_coordinator(now);
+        self.check_membership();
         self.resend(now);
         self.claim();
         self.serve_events();
         ControlFlow::Continue(())
-    }
-
-    /// Waits for a pending JoinGroup before leaving. It blocks the coordinator connection, so
-    /// LeaveGroup would not arrive, and this member would be assigned partitions for a whole
-    /// session.
-    fn await_join(&mut self) {
-        let deadline = Instant::now() + JOIN_TIMEOUT.min(self.lease.session() / 8);
-        self.assignment.leave();
-        while self.assignment.is_joining() {
-            let left = time_left(deadline);
-            if left.is_zero() {
-                return;
-            }
-            match self.feed.next(left, 1) {
-                Some(EventKind::Assign(partitions)) => self.on_assign(&partitions),
-                Some(EventKind::Revoke(partitions)) => self.on_revoke(&partitions),
-                Some(_) | None => {}
-            }
-        }
     }
 
     /// How long the loop may block on librdkafka.
@@ -297,6 +282,7 @@ impl PollLoop {
                 LookupResult::Assigned(assigned) => self.on_described(assigned),
                 LookupResult::Ends(ends) => self.on_ends(ends),
                 LookupResult::Probed(is_reachable) => self.on_probed(is_reachable),
+                LookupResult::Members(asked, members) => self.on_members(asked, &members),
             }
         }
         for (commit, outputs) in commits {

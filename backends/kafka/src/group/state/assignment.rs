@@ -75,6 +75,11 @@ impl AssignmentState {
         self.is_joining
     }
 
+    /// Whether the client will not take part in another rebalance.
+    pub(crate) const fn is_stuck(&self) -> bool {
+        self.is_stuck
+    }
+
     /// The member is about to leave the group.
     pub(crate) const fn leave(&mut self) {
         self.is_leaving = true;

@@ -9,8 +9,8 @@ use procession_core::PartitionId;
 ///
 /// A process that was suspended for longer than its session has lost its partitions. librdkafka may
 /// not notice for another session, because it treats a heartbeat response that waited in the socket
-/// as fresh. No turn starts during that time, unless a commit sent after the suspension succeeds:
-/// the coordinator accepts commits only from members.
+/// as fresh. No turn starts during that time, unless a request sent after the suspension proves the
+/// membership: the coordinator accepts a commit, or lists the member with its partitions.
 ///
 /// librdkafka also ignores the session timeout during a rebalance. A member that reaches the
 /// partition leaders but not the coordinator would run forever, so failing commits also end the
@@ -31,7 +31,11 @@ pub(crate) struct SessionLease {
 
 #[derive(Clone, Copy, Debug)]
 struct Suspension {
+    /// When the process resumed.
+    since: Duration,
     until: Duration,
+    /// When to ask for the group's members; `None` while that request is in flight.
+    check_at: Option<Duration>,
     /// The id of the last commit sent before the suspension.
     commit: usize,
 }
@@ -55,11 +59,30 @@ impl SessionLease {
     /// Records an iteration of the poll loop. `commit` is the id of the latest request.
     pub(crate) fn tick(&mut self, now: Duration, commit: usize) {
         if now.saturating_sub(self.last) >= self.session / 2 {
-            self.suspension = Some(Suspension { until: now + self.session, commit });
+            self.suspension = Some(Suspension {
+                since: now,
+                until: now + self.session,
+                check_at: Some(now),
+                commit,
+            });
         } else if self.suspension.is_some_and(|suspension| now >= suspension.until) {
             self.suspension = None;
         }
         self.last = now;
+    }
+
+    /// Whether to ask the coordinator for the group's members now. The result must be passed to [`Self::checked`].
+    pub(crate) fn take_check(&mut self, now: Duration) -> bool {
+        self.suspension.as_mut().is_some_and(|it| it.check_at.take_if(|at| *at <= now).is_some())
+    }
+
+    /// The check that began at `asked` has ended.
+    pub(crate) fn checked(&mut self, asked: Duration, is_member: bool, now: Duration) {
+        match &mut self.suspension {
+            Some(suspension) if asked < suspension.since => {}
+            Some(suspension) if !is_member => suspension.check_at = Some(now + self.session / 32),
+            _ => self.suspension = None,
+        }
     }
 
     /// A commit for this partition was sent. The consumer retries it while it owns the partition.
@@ -104,7 +127,8 @@ impl SessionLease {
 
     /// The longest allowed wait before the next tick.
     pub(crate) fn wait_max(&self) -> Duration {
-        let left = self.suspension.map(|suspension| suspension.until.saturating_sub(self.last));
+        let next = self.suspension.map(|it| it.until.min(it.check_at.unwrap_or(it.until)));
+        let left = next.map(|at| at.saturating_sub(self.last));
         (self.session / 8).min(left.unwrap_or(Duration::MAX)).max(Duration::from_millis(1))
     }
 }
@@ -146,6 +170,20 @@ mod tests {
         assert_eq!(lease.live_until(), Duration::ZERO, "it was sent before");
         lease.committed(8, S(131));
         assert_eq!(lease.live_until(), S(151));
+    }
+
+    #[test]
+    fn only_a_check_that_began_after_the_last_suspension_ends_it() {
+        let mut lease = stopped();
+        assert_eq!([lease.take_check(S(131)), lease.take_check(S(132))], [true, false]);
+        lease.checked(S(131), false, S(132));
+        assert_eq!([lease.take_check(S(133)), lease.take_check(S(134))], [false, true]);
+        lease.tick(S(160), 7);
+        lease.checked(S(134), true, S(160));
+        assert_eq!(lease.live_until(), Duration::ZERO);
+        assert!(lease.take_check(S(160)));
+        lease.checked(S(160), true, S(160));
+        assert_eq!((lease.live_until(), lease.take_check(S(170))), (S(180), false));
     }
 
     #[test]

@@ -5,9 +5,11 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::executor::block_on;
 use procession_core::{ConsumerBuilder, Retry, Warning};
 
 use super::topic::{Topic, cold};
+use crate::support::{Admin, broker};
 
 /// Appends `each` records of `keys` failing keys, shuffled among `healthy` others.
 fn append_failing(topic: &Topic, partition: u32, (keys, each): (usize, usize), healthy: usize) {
@@ -40,17 +42,19 @@ fn a_hundred_failing_keys_delay_no_other_without_an_overflow_topic() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn thousands_of_failing_keys_move_to_another_member_through_an_overflow_topic() {
-    let (topic, overflow) = (Topic::new("outage", 2, &[]), Topic::new("overflow", 3, &[]));
+    let (topic, overflow) = (Topic::new("outage", 2, &[]), Topic::new("overflow", 1, &[]));
+    // Only the first member connects after this.
+    block_on(Admin::new(&broker()).widen(&overflow.site.topic, 8));
     // More than the budget.
     (0..2).for_each(|partition| append_failing(&topic, partition, (1_000, 60), 5_000));
-    let join = || topic.run(retrying(&topic).progress_overflow(overflow.log.clone()));
-    let (first, started) = (join(), Instant::now());
+    let join = |log| topic.run(retrying(&topic).progress_overflow(log));
+    let (first, started) = (join(overflow.site.log()), Instant::now());
     assert_eq!(topic.wait_for_cold(&first, 10_000), 0);
     println!("the healthy keys finished {:?} after the start", started.elapsed());
     let is_pointer = |partition| topic.isolated(partition).is_some_and(|it| it.cursors.is_empty());
     first.wait("commit", |_| (0..2).all(is_pointer));
 
-    let second = join();
+    let second = join(overflow.log);
     second.wait_for_partitions(1);
     (0..2).for_each(|partition| topic.append(partition, cold(100)));
     topic.wait_for_cold(&second, 10_200);

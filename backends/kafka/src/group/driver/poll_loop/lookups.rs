@@ -14,10 +14,10 @@ use crate::group::commands::LookupResult;
 use crate::group::driver::progress::{
     REQUEST_TIMEOUT, UncommittedByPartition, fetch_commits, watermarks,
 };
-use crate::native::{GroupClient, assigned_partitions, topic_ids};
+use crate::native::{GroupClient, assigned_partitions, group_members, topic_ids};
 use crate::support::{number, spawn};
 
-/// How often the ids of the topics are checked.
+/// How often the ids and partition counts of the topics are checked.
 pub(super) const CHECK_IDS_EVERY: Duration = Duration::from_secs(10);
 /// Includes connecting to the coordinator and logging in.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -64,6 +64,7 @@ impl PollLoop {
             return;
         }
         self.check_ids_at = now + CHECK_IDS_EVERY;
+        (self.refresh_counts)(self.assignment.owned());
         let (join_config, mailbox) = (self.join_config.clone(), Arc::clone(&self.mailbox));
         self.spawn_joined(move || {
             let names: Vec<_> = join_config.topics.iter().map(String::as_str).collect();
@@ -100,6 +101,17 @@ impl PollLoop {
             LookupResult::Assigned(metadata_client.ask_coordinator(|client| {
                 assigned_partitions(client.client(), &group, DESCRIBE_TIMEOUT)
             }))
+        })
+    }
+
+    /// Asks for the group's members at the time `asked`. Returns whether the request is in flight.
+    pub(super) fn request_members(&mut self, asked: Duration) -> bool {
+        let group = self.join_config.group.clone();
+        let metadata_client = Arc::clone(&self.join_config.metadata_client);
+        self.spawn_lookup(move |_| {
+            let members = metadata_client
+                .ask_coordinator(|client| group_members(client.client(), &group, DESCRIBE_TIMEOUT));
+            LookupResult::Members(asked, members.unwrap_or_default())
         })
     }
 

@@ -25,6 +25,7 @@ impl PollLoop {
         self.mailbox.set_member_id(member.member_id.clone());
         let actions = self.assignment.on_assign(&member, known);
         self.perform(actions);
+        (self.refresh_counts)(self.assignment.owned());
     }
 
     pub(super) fn on_revoke(&mut self, partitions: &[PartitionOffset]) {

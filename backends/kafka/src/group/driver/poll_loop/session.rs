@@ -1,5 +1,6 @@
 //! Keeps the session lease current, and reports why a member waits.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use procession_core::Event;
@@ -7,6 +8,7 @@ use procession_core::Event;
 use super::PollLoop;
 use crate::config::Protocol;
 use crate::group::state::DRAIN_DEFAULT;
+use crate::native::GroupMember;
 use crate::support::clock;
 
 impl PollLoop {
@@ -64,6 +66,25 @@ impl PollLoop {
             self.rejoining = (epoch <= 0 || epoch == last).then_some(epoch);
         }
         self.rejoining.is_some() && self.assignment.owned().is_empty()
+    }
+
+    /// After a suspension, asks whether the group still has this member. An idle one has no commit that would show it.
+    pub(super) fn check_membership(&mut self) {
+        let now = clock::now();
+        if self.lease.take_check(now) && !self.request_members(now) {
+            self.lease.checked(now, false, now);
+        }
+    }
+
+    pub(super) fn on_members(&mut self, asked: Duration, members: &[GroupMember]) {
+        let own = self.client.member_info();
+        let listed = members.iter().find(|member| own.member_id.as_ref() == Some(&member.id));
+        let has_partitions = listed.is_some_and(|member| {
+            let partitions = BTreeSet::from_iter(self.partitions(&member.partitions));
+            partitions.is_superset(self.assignment.owned())
+        });
+        self.lease.checked(asked, has_partitions && !self.assignment.is_lost(&own), clock::now());
+        self.update_lease();
     }
 
     /// Probes the coordinator if that is due. With a user's store, no commit would reveal its loss.

@@ -1,0 +1,90 @@
+//! A member that is stopped during a rebalance leaves its group, or says that it could not.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::thread;
+use std::time::Duration;
+
+use futures::executor::block_on;
+use procession_core::ErrorKind;
+use procession_kafka::Protocol;
+use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
+
+use crate::support::{Member, Site, broker, proxy, sleep};
+use crate::{Door, QUICK};
+
+/// A member that joins again, while a proxy holds back the response to one step of that.
+struct Rejoining {
+    member: Member,
+    /// The owner of the only partition, unless that is `member`.
+    owner: Option<Member>,
+    door: Door,
+    has_left: Arc<AtomicBool>,
+}
+
+impl Rejoining {
+    fn until(step: Api, protocol: Protocol, is_standby: bool) -> Self {
+        let site = Site::new(&broker(), "leaving", 1).protocol(protocol);
+        let site = site.set("session.timeout.ms", 40_000);
+        let owner = is_standby.then(|| site.join("m1", QUICK));
+        owner.iter().for_each(|owner| owner.wait_for_partitions(1));
+        let (door, [is_held, has_left]) = (Door::default(), [(); 2].map(|()| Arc::default()));
+        let (inside, holds, leaves): (_, Arc<AtomicBool>, Arc<AtomicBool>) =
+            (door.clone(), Arc::clone(&is_held), Arc::clone(&has_left));
+        let heartbeats = AtomicU32::new(0);
+        let brokers = proxy(&broker(), move |request, response| {
+            if request.is(Api::Heartbeat) && heartbeats.fetch_add(1, SeqCst) == 3 {
+                let code = Answer::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS as i16;
+                response[12..14].copy_from_slice(&code.to_be_bytes());
+            } else if request.is(step) && heartbeats.load(SeqCst) > 3 {
+                holds.store(true, SeqCst);
+                inside.pass();
+            }
+            leaves.fetch_or(request.is(Api::LeaveGroup), SeqCst);
+        });
+        let site = site.through(brokers);
+        let member = site.run(site.builder("m2").drain_within(QUICK), |_| async {});
+        member.wait("second join", |_| is_held.load(SeqCst));
+        Self { member, owner, door, has_left }
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
+    let run = |step, protocol, is_standby| {
+        let Rejoining { member, owner, door, has_left } =
+            Rejoining::until(step, protocol, is_standby);
+        member.handle.request_shutdown();
+        // The test is weaker, but still passes, if the member has not begun to leave by then.
+        block_on(sleep(Duration::from_millis(500)));
+        door.open();
+        member.end().unwrap();
+        assert!(has_left.load(SeqCst), "{step:?}, {protocol:?}, standby: {is_standby}");
+        if let Some(owner) = owner {
+            owner.leave();
+        }
+    };
+    thread::scope(|scope| {
+        for step in [Api::JoinGroup, Api::SyncGroup] {
+            scope.spawn(move || run(step, Protocol::Cooperative, true));
+            scope.spawn(move || run(step, Protocol::Cooperative, false));
+            scope.spawn(move || run(step, Protocol::Eager, true));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_whose_rebalance_does_not_end_says_that_it_could_not_leave() {
+    let Rejoining { member, owner, door, .. } =
+        Rejoining::until(Api::JoinGroup, Protocol::Cooperative, true);
+    member.handle.request_shutdown();
+    let error = member.end().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
+    assert!(error.to_string().contains("session.timeout.ms"), "{error}");
+    door.open();
+    if let Some(owner) = owner {
+        owner.leave();
+    }
+}
