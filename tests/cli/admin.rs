@@ -66,6 +66,62 @@ fn a_replica_of_a_shared_log_shows_and_seeks_the_partitions_of_its_peer() {
 }
 
 #[test]
+fn a_replica_with_a_new_token_warns_that_it_lacks_the_pauses() {
+    let dir = folder_with_log();
+    fs::write(dir.path().join("fixed"), "").unwrap();
+    let old = Consumer::start(consume(dir.path(), "127.0.0.1:0").env(VARIABLE, "old"));
+    let options = format!("127.0.0.1:0 --admin-peer {}", old.address);
+    let new = Consumer::start(consume(dir.path(), &options).env(VARIABLE, "new"));
+    let message = &new.before_serving;
+    assert!(message.contains("it has another token"), "{message}");
+    assert!(message.contains("without their pauses"), "{message}");
+}
+
+/// The copy has the id of the original.
+#[test]
+fn a_seek_is_refused_if_a_peer_consumes_a_copy_of_the_log() {
+    let (dir, copy) = (folder_with_log(), tempfile::tempdir().unwrap());
+    copy_folder(&dir.path().join("log"), &copy.path().join("log"));
+    let start = |dir: &Path, options: &str| {
+        fs::write(dir.join("fixed"), "").unwrap();
+        let consumer = Consumer::start(consume(dir, options).env(VARIABLE, "secret"));
+        wait_until(|| dir.join("handled").exists());
+        consumer
+    };
+    let other = start(copy.path(), "127.0.0.1:0");
+    let consumer = start(dir.path(), &format!("127.0.0.1:0 --admin-peer {}", other.address));
+    let seek = "POST /api/seek?to=earliest&execute=true";
+    let reply = consumer.request(seek, "Authorization: Bearer secret\r\n");
+    assert!(reply.starts_with("HTTP/1.1 409") && reply.contains("another log"), "{reply}");
+}
+
+#[test]
+fn warnings_that_only_tracing_reports_are_printed_and_the_others_only_once() {
+    let dir = folder_with_log();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
+    command.args(["consume", "log", "--subscription", "s", "--exec", "exit 65"]);
+    let output = command.current_dir(dir.path()).output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("pass --park") && !message.contains("on_exhausted"), "{message}");
+
+    let run = |options: &[&str]| {
+        let output = consume(dir.path(), "127.0.0.1:0 --until-end").args(options).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let (log, backup) = (dir.path().join("log"), dir.path().join("backup"));
+    copy_folder(&log, &backup);
+    let opened = FileLog::open(&log).open_blocking().unwrap();
+    block_on(opened.producer().send(Record::new("b", "2"))).unwrap();
+    block_on(opened.close()).unwrap();
+    let message = run(&[]);
+    assert_eq!(message.matches("key \"a\"").count(), 1, "{message}");
+    fs::remove_dir_all(&log).unwrap();
+    fs::rename(backup, log).unwrap();
+    let message = run(&["--abandon-letters"]);
+    assert!(message.contains("discarding them"), "{message}");
+}
+
+#[test]
 fn bad_admin_options_fail_before_a_record_is_handled() {
     let dir = folder_with_log();
     fs::write(dir.path().join("fixed"), "").unwrap();
@@ -94,6 +150,10 @@ fn folder_with_log() -> TempDir {
     dir
 }
 
+fn copy_folder(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
+}
+
 fn consume(dir: &Path, admin_options: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
     command.args(["consume", "log", "--subscription", "s", "--park", "parked", "--exec", SCRIPT]);
@@ -106,14 +166,23 @@ struct Consumer {
     child: Child,
     errors: BufReader<std::process::ChildStderr>,
     address: String,
+    /// The lines on standard error that precede its address.
+    before_serving: String,
 }
 
 impl Consumer {
     fn start(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let errors = BufReader::new(child.stderr.take().unwrap());
-        let mut consumer = Self { child, errors, address: String::new() };
-        consumer.address = consumer.printed("admin: http://").replace('/', "");
+        let mut consumer =
+            Self { child, errors, address: String::new(), before_serving: String::new() };
+        while consumer.address.is_empty() {
+            let line = consumer.printed("");
+            match line.split_once("admin: http://") {
+                Some((_, url)) => consumer.address = url.replace('/', ""),
+                None => consumer.before_serving += &line,
+            }
+        }
         consumer
     }
 

@@ -107,7 +107,8 @@ impl Admin {
     ///
     /// A peer is `HOST:PORT`, or `http://HOST:PORT/PREFIX` for a mounted [`router`](Self::router). A host name stands
     /// for all its addresses, and is resolved for each request. The peers may include this replica. All need the same
-    /// [token](Self::token), and the same names for their [consumers](Self::consumer).
+    /// [token](Self::token), and the same names for their [consumers](Self::consumer). A peer whose consumer of that
+    /// name reads another log gets no action, and is shown as such.
     ///
     /// ```
     /// # fn f(admin: procession_admin::Admin) {

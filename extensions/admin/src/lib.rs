@@ -73,9 +73,10 @@
 //! |---|---|
 //! | `complete` | Whether every replica that matters has answered |
 //! | `warning` | If not, what is missing. Without peers, it and `owner` name the member that owns a key |
-//! | `replicas` | The `address`, `member`, `state` and `error` of each. The states are `ok`, `unreachable`, `slow`, `older_version`, `unauthorized`, `failed`, and `not_asked` for a member that no peer answered for |
+//! | `replicas` | The `address`, `member`, `state` and `error` of each. The states are `ok`, `unreachable`, `slow`, `older_version`, `unauthorized`, `other_log`, `failed`, and `not_asked` for a member that no peer answered for |
 //!
 //! A forwarded action that is not complete gets a 502, and stays in effect where it arrived.
+//! While a peer consumes another log, a seek or skip gets a 409 and moves nothing.
 //! Replicas read the paused keys and tenants from each other at `/api/pauses`, which is not stable.
 //!
 //! # Outboxes

@@ -14,7 +14,7 @@ mod stop;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    output::logging::install(|warning| output::note(&warning));
+    output::logging::install(|warning| output::note(&args::hide_passwords(warning.to_owned())));
     match futures::executor::block_on(args::parse().run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

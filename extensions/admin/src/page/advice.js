@@ -18,6 +18,7 @@ const STATES = {
   delayed: ["Delayed", "", "Its first record is not due yet, because the consumer has delay_by set. It continues by itself."],
   tenant_limit: ["Tenant limit", "warn", "It waits for the concurrency or rate limit of its tenant. If that lasts, raise the limit or slow its producer."],
   suspect: ["Crash suspect", "warn", "Its first record was running when a process crashed. It waits to run alone, and then continues by itself."],
+  crash_guard: ["Crash detection", "warn", "The process has crashed repeatedly, and the consumer looks for a record that causes it. This key continues by itself."],
   progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest keys of that partition."],
   paused: ["Paused", "warn", "The consumer, the partition, its tenant or this key is paused. Each pause needs its own resume."],
   circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker of the consumer or of its tenant. Fix the dependency; it then continues by itself."],
@@ -44,6 +45,7 @@ const REPLICA_STATES = {
   slow: "Slow",
   older_version: "Older version",
   unauthorized: "Unauthorized",
+  other_log: "Another log",
   failed: "Failed",
 };
 
@@ -57,6 +59,8 @@ const PROBLEMS = {
   commits_failing: "Progress cannot be committed. Check the offset store, any output logs and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
   partitions_blocked: "More keys lag than can be isolated, so other keys of their partitions wait.",
+  crash_guard: "The process has crashed repeatedly. Some records run more slowly, to find one that causes it.",
+  stalled: "Records have waited for a minute, although workers are free.",
   no_workers: "No worker is connected, so no turn runs. Start a worker with the folder of the lease server.",
   paused: "The consumer is paused.",
   shutting_down: "The consumer is shutting down.",

@@ -150,9 +150,9 @@ function renderHeader() {
   const isPaused = problems.some((problem) => problem.kind === "paused");
   const partial = status.warning && html("p", { class: "problem warn" }, `Keys and figures may be missing: ${visible(status.warning)}.`);
   show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, status.peers ? " all replicas" : " consumer", {}));
-  show(byId("problems"), partial, problems.map(({ kind, error, remedy, member }) => {
-    const cause = kind === "circuit_open" ? status.circuit_error : error;
-    return html("p", { class: `problem ${ready ? "warn" : tone}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Last error: ${visible(cause)}`);
+  show(byId("problems"), partial, problems.map(({ kind, error, cause, remedy, member }) => {
+    const lastError = kind === "circuit_open" ? status.circuit_error : error;
+    return html("p", { class: `problem ${ready ? "warn" : tone}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Cause: ${visible(cause)}.`, lastError && ` Last error: ${visible(lastError)}`);
   }));
 }
 

@@ -1,6 +1,6 @@
 //! Runs an action on all replicas, and reports success only if it reached those that matter.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -85,8 +85,17 @@ pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Response 
 pub(super) async fn seek(mut call: Call<'_>, selection: &Selection) -> Response {
     call.query = seek::pin_time(&call.query);
     let is_executed = selection.execute.as_deref() == Some("true");
-    let peers =
-        call.ask_peers(Forwarded::default(), if is_executed { SEEK_WITHIN } else { PLAN_WITHIN });
+    let (started, peers) = (Instant::now(), call.find_peers().await);
+    // A replay cannot be undone, and the operator may have meant the other log.
+    let (strangers, peers): (Vec<_>, Vec<_>) =
+        peers.into_iter().partition(|it| it.state == State::OtherLog);
+    if !strangers.is_empty() {
+        let error = format!("nothing was moved, because of {}", describe_silent(&strangers));
+        return respond(StatusCode::CONFLICT, json!({"error": error, "replicas": strangers}));
+    }
+    let within =
+        if is_executed { SEEK_WITHIN.saturating_sub(started.elapsed()) } else { PLAN_WITHIN };
+    let peers = call.ask(peers, Forwarded::default(), within);
     let (here, peers) = tokio::join!(call.run_here(None), peers);
     if !call.has_peers || !(here.is_ok() || peers.iter().any(Replica::is_ok)) {
         return respond(here.status, here.body);

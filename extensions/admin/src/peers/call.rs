@@ -1,6 +1,5 @@
 //! One request, which can run in this process and on its peers.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use axum::Json;
@@ -13,11 +12,14 @@ use axum::response::{IntoResponse, Response};
 use procession_core::Handle;
 use serde_json::Value;
 
-use super::directory::{Directory, Forwarded, Question};
+use super::directory::{Directory, Forwarded, Question, local_target};
+use super::identity::{self, Identity};
 use super::replica::{Answer, Replica};
+use crate::consumers::Consumers;
 
 pub(super) struct Call<'a> {
     pub(super) directory: &'a Directory,
+    pub(super) consumers: &'a Consumers,
     pub(super) handle: &'a Handle,
     /// The name of that consumer, which is the same on the peers.
     pub(super) consumer: &'a str,
@@ -48,30 +50,42 @@ impl Call<'_> {
             instance: self.directory.instance().to_owned(),
             member: Some(self.handle.member().to_owned()),
             partitions: self.handle.partitions().iter().map(|it| it.number()).collect(),
+            logs: self.consumers.logs(self.consumer),
             body: serde_json::from_slice(&body).unwrap_or_default(),
         };
         (head.status, answer)
     }
 
-    pub(super) async fn ask_peers(&self, forwarded: Forwarded, within: Duration) -> Vec<Replica> {
-        self.ask_peers_at(self.parts.uri.path(), forwarded, within).await
-    }
-
-    pub(super) async fn ask_peers_at(
-        &self,
-        path: &str,
-        forwarded: Forwarded,
-        within: Duration,
-    ) -> Vec<Replica> {
+    /// The status of each peer. Only those that consume the same log are `ok`.
+    pub(super) async fn find_peers(&self) -> Vec<Replica> {
         if !self.has_peers {
             return Vec::new();
         }
-        // An older version refuses `local`, so it is recognised and runs nothing.
-        let mut target = format!("{path}?local=true&consumer=");
-        self.consumer.bytes().for_each(|byte| _ = write!(target, "%{byte:02x}"));
-        _ = write!(target, "&{}", without(&self.query, "consumer"));
+        let question = identity::question(self.consumer, self.has_token);
+        let (own, mut peers) = tokio::join!(
+            Identity::of(self.consumers, self.consumer),
+            self.directory.ask(&question)
+        );
+        peers.iter_mut().for_each(|peer| own.check(peer));
+        peers
+    }
+
+    pub(super) async fn ask_peers(&self, forwarded: Forwarded, within: Duration) -> Vec<Replica> {
+        self.ask(self.find_peers().await, forwarded, within).await
+    }
+
+    /// Runs the request on those of `peers` that are `ok`.
+    pub(super) async fn ask(
+        &self,
+        peers: Vec<Replica>,
+        forwarded: Forwarded,
+        within: Duration,
+    ) -> Vec<Replica> {
+        let path = local_target(self.parts.uri.path(), self.consumer);
+        let target = format!("{path}&{}", without(&self.query, "consumer"));
         let (method, with_token) = (self.parts.method.as_str(), self.has_token);
-        self.directory.ask(Question { method, target, forwarded, with_token, within }).await
+        let question = Question { method, target, forwarded, with_token, within };
+        self.directory.ask_again(peers, &question).await
     }
 }
 

@@ -1,12 +1,14 @@
 //! Resolves the configured peers, and asks them all at once.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, StatusCode};
+use axum::http::StatusCode;
 use procession_core::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,6 +16,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::addresses::{Addresses, Endpoint};
 use super::client::{self, Location};
 use super::replica::{Replica, State};
 
@@ -44,6 +47,13 @@ pub(super) struct Question<'a> {
     pub(super) within: Duration,
 }
 
+/// The start of a target that selects a consumer. An older version refuses `local`, so it is recognised and runs nothing.
+pub(super) fn local_target(path: &str, consumer: &str) -> String {
+    let mut target = format!("{path}?local=true&consumer=");
+    consumer.bytes().for_each(|byte| _ = write!(target, "%{byte:02x}"));
+    target
+}
+
 /// The peers of this process. It has no `Debug`, because it holds the token.
 pub(super) struct Directory {
     locations: Vec<Location>,
@@ -70,81 +80,127 @@ impl Directory {
         &self.instance
     }
 
-    /// Returns an entry for each address and each name that has none, except for this process.
-    pub(super) async fn ask(&self, question: Question<'_>) -> Vec<Replica> {
-        let (addresses, mut replicas) = self.resolve().await;
-        let header = json!(Forwarded { by: self.instance.clone(), ..question.forwarded });
-        let token = self.token.as_deref().filter(|_| question.with_token);
-        let mut asking = JoinSet::new();
-        for (address, prefix) in addresses {
-            // The Host guard of a peer accepts any IP address, so its name needs no `allow_host`.
-            let (host, target) = (address.to_string(), format!("{prefix}{}", question.target));
-            let request = client::request(question.method, &host, &target, token)
-                .header(FORWARDED_HEADER, header.to_string())
-                .body(Body::empty());
-            match request {
-                Ok(request) => _ = asking.spawn(ask_one(address, request, question.within)),
-                Err(error) => replicas.push(Replica::silent(host, State::Failed, error)),
+    /// Returns an entry for each peer and each name that has no address, except for this process. A peer with several
+    /// addresses gets the question at each, so it must change nothing.
+    pub(super) async fn ask(&self, question: &Question<'_>) -> Vec<Replica> {
+        let message = self.message(question);
+        let ask = |location: &Location| ask_location(location.clone(), Arc::clone(&message));
+        let asking: JoinSet<_> = self.locations.iter().map(ask).collect();
+        self.distinct(asking.join_all().await.into_iter().flatten().collect())
+    }
+
+    /// Asks each of the `peers` that has answered before, at one address. The others keep their entry.
+    pub(super) async fn ask_again(
+        &self,
+        peers: Vec<Replica>,
+        question: &Question<'_>,
+    ) -> Vec<Replica> {
+        let (message, mut asking, mut replicas) =
+            (self.message(question), JoinSet::new(), Vec::new());
+        for peer in peers {
+            match peer.endpoint.clone().filter(|_| peer.is_ok()) {
+                Some(endpoint) => {
+                    let connect = TcpStream::connect(endpoint.address);
+                    asking.spawn(ask_one(endpoint, connect, Arc::clone(&message)));
+                }
+                None => replicas.push(peer),
             }
         }
-        replicas.extend(asking.join_all().await.into_iter().flatten());
+        replicas.extend(asking.join_all().await);
+        self.distinct(replicas)
+    }
+
+    fn message(&self, question: &Question<'_>) -> Arc<Message> {
+        Arc::new(Message {
+            method: question.method.to_owned(),
+            target: question.target.clone(),
+            forwarded: Forwarded { by: self.instance.clone(), ..question.forwarded.clone() },
+            token: self.token.clone().filter(|_| question.with_token),
+            within: question.within,
+        })
+    }
+
+    /// Leaves out this process, and the further addresses of a peer.
+    fn distinct(&self, mut replicas: Vec<Replica>) -> Vec<Replica> {
         replicas.sort_by(|a, b| a.address.cmp(&b.address));
-        // A peer can have several addresses.
-        let mut seen = BTreeSet::new();
+        replicas.dedup_by(|a, b| (&a.address, &a.instance) == (&b.address, &b.instance));
+        let mut seen = BTreeSet::from([self.instance.clone()]);
         replicas.retain(|it| it.instance.clone().is_none_or(|instance| seen.insert(instance)));
         replicas
     }
-
-    async fn resolve(&self) -> (BTreeSet<(SocketAddr, String)>, Vec<Replica>) {
-        let lookups: JoinSet<_> = self.locations.iter().cloned().map(look_up).collect();
-        let (mut addresses, mut unresolved) = (BTreeSet::new(), Vec::new());
-        for (Location { authority, prefix }, found) in lookups.join_all().await {
-            match found {
-                Ok(found) => addresses.extend(found.into_iter().map(|it| (it, prefix.clone()))),
-                Err(error) => unresolved.push(Replica::silent(authority, State::Unresolved, error)),
-            }
-        }
-        (addresses, unresolved)
-    }
 }
 
-/// Prefers IPv4, because a name with both kinds of address lists each peer twice, and many listen on only one.
-async fn look_up(location: Location) -> (Location, Result<Vec<SocketAddr>, String>) {
-    let found = match timeout(RESOLVE_WITHIN, lookup_host(location.authority.clone())).await {
+/// A question as it is sent. It has no `Debug`, because it holds the token.
+struct Message {
+    method: String,
+    target: String,
+    forwarded: Forwarded,
+    token: Option<String>,
+    within: Duration,
+}
+
+async fn ask_location(location: Location, message: Arc<Message>) -> Vec<Replica> {
+    let Location { authority, prefix } = location;
+    let error = match timeout(RESOLVE_WITHIN, lookup_host(authority.clone())).await {
         Ok(Ok(found)) => {
-            let (v4, v6): (Vec<_>, Vec<_>) = found.partition(SocketAddr::is_ipv4);
-            Ok(if v4.is_empty() { v6 } else { v4 })
+            let addresses = Addresses::new(found);
+            let ask = |address| {
+                let endpoint = Endpoint { address, prefix: prefix.clone() };
+                let answer = ask_one(endpoint, addresses.connect(address), Arc::clone(&message));
+                async move { (address, answer.await) }
+            };
+            let asking: JoinSet<_> = addresses.iter().map(ask).collect();
+            let answers = asking.join_all().await;
+            return addresses.one_per_peer(answers, |it| it.instance.as_deref());
         }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("its name was not resolved within {RESOLVE_WITHIN:?}")),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("its name was not resolved within {RESOLVE_WITHIN:?}"),
     };
-    (location, found)
+    vec![Replica::silent(authority, State::Unresolved, error)]
 }
 
-/// Returns `None` if the address is this process.
-async fn ask_one(address: SocketAddr, request: Request<Body>, within: Duration) -> Option<Replica> {
-    let silent = |state, error: String| Some(Replica::silent(address.to_string(), state, error));
-    let has_token = request.headers().contains_key("authorization");
+async fn ask_one(
+    endpoint: Endpoint,
+    connect: impl Future<Output = io::Result<TcpStream>> + Send,
+    message: Arc<Message>,
+) -> Replica {
+    let Message { method, target, forwarded, token, within } = &*message;
+    // The Host guard of a peer accepts any IP address, so its name needs no `allow_host`.
+    let (host, target) = (endpoint.address.to_string(), format!("{}{target}", endpoint.prefix));
+    let silent = |state, error: String| Replica::silent(host.clone(), state, error);
+    let request = client::request(method, &host, &target, token.as_deref())
+        .header(FORWARDED_HEADER, json!(forwarded).to_string())
+        .body(Body::empty());
+    let request = match request {
+        Ok(request) => request,
+        Err(error) => return silent(State::Failed, error.to_string()),
+    };
     let asking = async {
-        let stream = match timeout(PROMPT, TcpStream::connect(address)).await {
+        let stream = match timeout(PROMPT, connect).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err((State::Unreachable, error.to_string())),
             Err(_) => return Err((State::Slow, format!("no connection within {PROMPT:?}"))),
         };
         client::exchange(stream, request).await.map_err(|error| (State::Failed, error.to_string()))
     };
-    let (status, body) = match timeout(within, asking).await {
+    let (status, body) = match timeout(*within, asking).await {
         Ok(Ok(answer)) => answer,
         Ok(Err((state, error))) => return silent(state, error),
         Err(_) => return silent(State::Slow, format!("no answer within {within:?}")),
     };
     if let Ok(answer) = serde_json::from_slice(&body) {
-        return Some(Replica::answered(Some(address.to_string()), status, answer));
+        return Replica::answered(Some(endpoint), status, answer);
     }
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let (state, error) = match (status, body["error"].as_str()) {
-        (StatusCode::LOOP_DETECTED, Some(_)) => return None,
-        (StatusCode::UNAUTHORIZED, _) if has_token => (State::Unauthorized, "it has another token"),
+        (StatusCode::LOOP_DETECTED, Some(_)) => {
+            let mut own = Replica::silent(host, State::Failed, "it is this process");
+            own.instance = Some(forwarded.by.clone());
+            return own;
+        }
+        (StatusCode::UNAUTHORIZED, _) if token.is_some() => {
+            (State::Unauthorized, "it has another token")
+        }
         (StatusCode::UNAUTHORIZED, _) => (State::Unauthorized, "it needs the token"),
         (StatusCode::FORBIDDEN, Some(error)) => (State::Unauthorized, error),
         (StatusCode::BAD_REQUEST, Some(error)) if error.contains("unknown field `local`") => {

@@ -102,6 +102,7 @@ pub(crate) async fn forward(
     let name = routing.consumer.as_deref().or(default);
     let call = Call {
         directory,
+        consumers,
         handle: consumers.select(name)?,
         consumer: name.unwrap_or(first),
         has_peers,

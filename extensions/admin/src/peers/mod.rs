@@ -3,11 +3,13 @@
 //! `docs/decisions/0037-peers.md` gives the reasons.
 
 mod actions;
+mod addresses;
 mod call;
 mod client;
 mod directory;
 mod explain;
 mod forward;
+mod identity;
 mod pause_sync;
 mod pause_table;
 mod replica;

@@ -3,6 +3,7 @@
 //! An action goes to all peers at once. Each replica also reads the tables of its peers, at its start and then
 //! periodically, and so learns what it has missed.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, SystemTime};
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::block_on;
 use super::directory::{Directory, Forwarded, PROMPT, Question};
+use super::identity::{self, Identity};
 use super::pause_table::{Kind, PauseTable, Stamp, Target};
 use super::replica::{Answer, Replica, State, describe_silent, items};
 use crate::consumers::Consumers;
@@ -85,18 +87,14 @@ impl SharedPauses {
     }
 
     /// Applies only changes of the table, so that an old resume does not end a pause that the application made.
-    fn learn(&self, entry: &Value) -> Option<()> {
-        let Entry { consumer, kind, name_base64, version, paused } =
-            Entry::deserialize(entry).ok()?;
-        let handle = self.consumers.select(Some(&consumer)).ok()?;
-        let target = Target { consumer, kind, name: STANDARD.decode(name_base64).ok()? };
+    fn learn(&self, target: Target, stamp: Stamp) {
+        let Ok(handle) = self.consumers.select(Some(&target.consumer)) else { return };
         let mut table = self.table();
-        if table.merge(&target, Stamp { version, paused })
-            && let Err(error) = kind.set_paused(handle, target.name.into(), paused)
+        if table.merge(&target, stamp)
+            && let Err(error) = target.kind.set_paused(handle, target.name.into(), stamp.paused)
         {
             tracing::warn!(%error, "cannot apply a peer's pause or resume");
         }
-        Some(())
     }
 
     fn is_joining(&self) -> bool {
@@ -120,7 +118,13 @@ pub(crate) async fn list_pauses(Extension(pauses): Extension<Arc<SharedPauses>>)
     }));
     let body = json!({"started": has_started, "entries": entries});
     let instance = pauses.instance.clone();
-    Json(json!(Answer { instance, member: None, partitions: Vec::new(), body }))
+    Json(json!(Answer {
+        instance,
+        member: None,
+        partitions: Vec::new(),
+        logs: BTreeSet::new(),
+        body
+    }))
 }
 
 /// A thread that reads the tables of the peers until this is dropped.
@@ -133,13 +137,14 @@ impl PauseSync {
     pub(super) fn start(directory: Arc<Directory>, pauses: Arc<SharedPauses>) -> io::Result<Self> {
         let ((stop, stopped), (report, started)) = (oneshot::channel(), mpsc::channel());
         let run = async move {
-            learn_at_start(&directory, &pauses).await;
+            let mut reported = String::new();
+            warn_of_refusals(learn_at_start(&directory, &pauses).await, &mut reported);
             _ = report.send(());
             let repeat = async {
                 loop {
                     sleep(if pauses.is_joining() { INTERVAL_WHILE_JOINING } else { INTERVAL })
                         .await;
-                    read_peers(&directory, &pauses).await;
+                    warn_of_refusals(read_peers(&directory, &pauses).await, &mut reported);
                 }
             };
             tokio::select! {
@@ -157,7 +162,7 @@ impl PauseSync {
 }
 
 /// Repeats while a peer may be running, but none that has the pauses has answered.
-async fn learn_at_start(directory: &Directory, pauses: &SharedPauses) {
+async fn learn_at_start(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica> {
     if pauses.consumers.iter().any(|(_, handle)| !handle.partitions().is_empty()) {
         tracing::warn!(
             "paused keys may have run; call `serve` or `router` before running a consumer"
@@ -177,21 +182,69 @@ async fn learn_at_start(directory: &Directory, pauses: &SharedPauses) {
     };
     _ = timeout(LEARN_WITHIN, learn).await;
     pauses.has_started.store(true, Ordering::Release);
-    if !has_learned(&replicas) && replicas.iter().any(|it| !it.is_ok()) {
+    if !has_learned(&replicas) && replicas.iter().any(|it| !it.is_ok() && !it.refuses()) {
         let peers = describe_silent(&replicas);
         tracing::warn!(
             peers,
             "no running peer answered, so this replica starts without their pauses"
         );
     }
+    replicas
 }
 
+/// Learns the entries of each consumer from the peers on which it reads the same log. A peer that is not used for some
+/// consumer gets that state.
 async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica> {
     let (target, forwarded) = ("/api/pauses".to_owned(), Forwarded::default());
     let question = Question { method: "GET", target, forwarded, with_token: true, within: PROMPT };
-    let replicas = directory.ask(question).await;
-    for entry in replicas.iter().flat_map(|it| items(&it.body["entries"])) {
-        pauses.learn(entry);
+    let mut replicas = directory.ask(&question).await;
+    let mut unused = Vec::new();
+    for (consumer, _) in pauses.consumers.iter() {
+        let entries = |replica: &Replica| {
+            let all = items(&replica.body["entries"]).iter().filter_map(parse_entry);
+            Vec::from_iter(all.filter(|(target, _)| target.consumer == consumer))
+        };
+        let has_news = |replica: &&Replica| {
+            entries(replica).iter().any(|(target, stamp)| pauses.table().get(target) < Some(*stamp))
+        };
+        let sources = Vec::from_iter(replicas.iter().filter(has_news));
+        if sources.is_empty() {
+            continue;
+        }
+        let question = identity::question(consumer, true);
+        let (own, mut statuses) = tokio::join!(
+            Identity::of(&pauses.consumers, consumer),
+            directory.ask_again(sources.iter().map(|it| it.contact()).collect(), &question)
+        );
+        statuses.iter_mut().for_each(|it| own.check(it));
+        // One that has just stopped cannot be checked, and may have been the last to know the pauses.
+        statuses.retain(|it| matches!(it.state, State::OtherLog | State::Slow));
+        let is_used = |source: &&Replica| statuses.iter().all(|it| it.address != source.address);
+        for (target, stamp) in sources.into_iter().filter(is_used).flat_map(entries) {
+            pauses.learn(target, stamp);
+        }
+        unused.extend(statuses);
+    }
+    for status in unused {
+        if let Some(replica) = replicas.iter_mut().find(|it| it.address == status.address) {
+            *replica = status;
+        }
     }
     replicas
+}
+
+fn parse_entry(entry: &Value) -> Option<(Target, Stamp)> {
+    let Entry { consumer, kind, name_base64, version, paused } = Entry::deserialize(entry).ok()?;
+    let name = STANDARD.decode(name_base64).ok()?;
+    Some((Target { consumer, kind, name }, Stamp { version, paused }))
+}
+
+/// Logs the peers that stay apart until an operator acts, unless they are the `reported` ones.
+fn warn_of_refusals(mut replicas: Vec<Replica>, reported: &mut String) {
+    replicas.retain(Replica::refuses);
+    let peers = describe_silent(&replicas);
+    if !peers.is_empty() && peers != *reported {
+        tracing::warn!(peers, "this replica runs without their pauses");
+    }
+    *reported = peers;
 }

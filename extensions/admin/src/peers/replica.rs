@@ -1,8 +1,12 @@
 //! What each replica answered, and which members of the subscription did not.
 
+use std::collections::BTreeSet;
+
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::addresses::Endpoint;
 
 /// The body of the answer to a forwarded request.
 #[derive(Debug, Deserialize, Serialize)]
@@ -12,6 +16,9 @@ pub(super) struct Answer {
     pub(super) member: Option<String>,
     /// The numbers of the partitions that it owns.
     pub(super) partitions: Vec<u32>,
+    /// The ids of the logs that it consumes. Earlier versions do not send them.
+    #[serde(default)]
+    pub(super) logs: BTreeSet<String>,
     pub(super) body: Value,
 }
 
@@ -25,6 +32,8 @@ pub(super) enum State {
     Slow,
     OlderVersion,
     Unauthorized,
+    /// Its consumer of that name reads another log.
+    OtherLog,
     Failed,
     /// A member of the subscription that is none of the replicas that answered.
     #[default]
@@ -41,6 +50,11 @@ pub(super) struct Replica {
     pub(super) error: Option<String>,
     #[serde(skip)]
     pub(super) instance: Option<String>,
+    /// Where it answered as a peer.
+    #[serde(skip)]
+    pub(super) endpoint: Option<Endpoint>,
+    #[serde(skip)]
+    pub(super) logs: BTreeSet<String>,
     #[serde(skip)]
     pub(super) status: StatusCode,
     #[serde(skip)]
@@ -53,14 +67,25 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn answered(address: Option<String>, status: StatusCode, answer: Answer) -> Self {
-        let Answer { instance, member, partitions, body } = answer;
+    pub(super) fn answered(endpoint: Option<Endpoint>, status: StatusCode, answer: Answer) -> Self {
+        let Answer { instance, member, partitions, logs, body } = answer;
         let (state, error) = match status {
             StatusCode::OK => (State::Ok, None),
             _ => (State::Failed, body["error"].as_str().map(str::to_owned)),
         };
-        let instance = Some(instance);
-        Self { address, member, state, error, instance, status, body, partitions, is_listed: false }
+        Self {
+            address: endpoint.as_ref().map(|it| it.address.to_string()),
+            member,
+            state,
+            error,
+            instance: Some(instance),
+            endpoint,
+            logs,
+            status,
+            body,
+            partitions,
+            is_listed: false,
+        }
     }
 
     pub(super) fn silent(address: String, state: State, error: impl ToString) -> Self {
@@ -69,6 +94,16 @@ impl Replica {
 
     pub(super) fn is_ok(&self) -> bool {
         self.state == State::Ok
+    }
+
+    /// Whether it stays apart until its configuration or this one's changes.
+    pub(super) const fn refuses(&self) -> bool {
+        matches!(self.state, State::Unauthorized | State::OtherLog)
+    }
+
+    /// Only what is needed to ask it again.
+    pub(super) fn contact(&self) -> Self {
+        Self { endpoint: self.endpoint.clone(), state: self.state, ..Self::default() }
     }
 
     pub(super) fn name(&self) -> &str {

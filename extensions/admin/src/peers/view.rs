@@ -7,7 +7,6 @@ use axum::response::Response;
 use serde_json::{Value, json};
 
 use super::call::{Call, respond};
-use super::directory::{Forwarded, PROMPT};
 use super::replica::{Replica, add_missing, describe_silent, items};
 
 const COUNTS: [&str; 4] = ["counters", "usage", "groups", "tenant_counts"];
@@ -24,8 +23,7 @@ const GROUPS: [(&str, &str); 6] = [
 const TENANT_STATES: [&str; 4] = ["circuit_open", "paused", "limited", "active"];
 
 pub(super) async fn subscription(call: &Call<'_>) -> Response {
-    let peers = call.ask_peers_at("/api/status", Forwarded::default(), PROMPT);
-    let (here, peers) = tokio::join!(call.run_here(None), peers);
+    let (here, peers) = tokio::join!(call.run_here(None), call.find_peers());
     if !here.is_ok() {
         return respond(here.status, here.body);
     }

@@ -379,6 +379,100 @@ fn a_pause_reaches_only_the_selected_consumer_of_each_replica() {
 }
 
 #[test]
+fn a_peer_that_consumes_another_log_runs_no_action_and_adds_nothing() {
+    let (site, other) = (Site::new(), Site::new());
+    let stranger = other.start(1);
+    stranger.app.send("blocked", "bad");
+    stranger.app.send("done", "1");
+    stranger.app.wait_for_handled(&["1"]);
+    stranger.client.post("/api/pause?key=theirs").ok();
+    let address = &other.ports[1].address;
+    let a = site.start_with(0, |it| it.token(TOKEN).peers([address]));
+    a.app.send("done", "2");
+    a.app.wait_for_handled(&["2"]);
+
+    for action in ["seek?to=earliest", "seek?to=0&execute=true", "skip?partition=0&offset=0"] {
+        a.client.post(&format!("/api/{action}")).refused(409, "another log");
+    }
+    assert_eq!(a.paused_keys(), json!([]));
+    for action in ["pause?key=ours", "resume?key=theirs", "release?key=blocked", "pause"] {
+        a.client.post(&format!("/api/{action}")).refused(502, "another log");
+    }
+    assert_eq!([a.paused_keys(), stranger.paused_keys()], [json!(["ours"]), json!(["theirs"])]);
+    assert!(!stranger.app.handle.is_paused());
+    assert_eq!(a.explain("blocked")["state"], "idle");
+    let view = a.view();
+    assert_eq!((state(&view, address), &view["complete"]), (&json!("other_log"), &json!(false)));
+    assert_eq!((&view["groups"]["blocked"], &view["paused_groups"]), (&json!(0), &json!(["ours"])));
+
+    // A replica that has stopped still knows its log.
+    block_on(a.app.handle.shutdown());
+    a.client.post("/api/seek?to=earliest&execute=true").refused(409, "another log");
+    stranger.app.send("done", "3");
+    stranger.app.wait_for_handled(&["1", "3"]);
+}
+
+/// Relays to `client` and removes `logs` from its answers, which release 1160061 does not send.
+fn as_released(client: &Client) -> String {
+    let port = client.port;
+    let relay = move |request: axum::extract::Request| async move {
+        let header = |name: &str| {
+            Some(format!("{name}: {}", request.headers().get(name)?.to_str().unwrap()))
+        };
+        let headers = Vec::from_iter(["authorization", "procession-forwarded"].map(header));
+        let headers = Vec::from_iter(headers.iter().flatten().map(String::as_str));
+        let target = request.uri().to_string();
+        let reply = Client::at(port).request(request.method().as_str(), &target, &headers);
+        let mut answer = reply.json();
+        answer.as_object_mut().unwrap().remove("logs");
+        (axum::http::StatusCode::from_u16(reply.status).unwrap(), axum::Json(answer))
+    };
+    format!("127.0.0.1:{}", mounted::serve(Router::new().fallback(relay)).port)
+}
+
+#[test]
+fn a_peer_that_names_no_log_is_accepted_only_as_a_member() {
+    let (site, other) = (Site::new(), Site::new());
+    let b = site.start(1);
+    b.client.post("/api/pause?key=old").ok();
+    let a = site.start_with(0, |it| it.token(TOKEN).peers([as_released(&b.client)]));
+    let [a, b] = balanced([a, b]);
+    assert_eq!(a.paused_keys(), json!(["old"]));
+    b.app.send(b.key("order-"), "1");
+    b.app.wait_for_handled(&["1"]);
+    assert_eq!(a.client.post("/api/seek?to=earliest&execute=true").ok()["complete"], true);
+    b.app.wait_for_handled(&["1", "1"]);
+
+    let stranger = App::start(&other.log, other.member("c"));
+    let client = Client::serve(stranger.admin().token(TOKEN).peers([as_released(&b.client)]));
+    client.post("/api/seek?to=earliest&execute=true").refused(409, "another log");
+}
+
+/// Where `localhost` resolves to `::1` first, the peer listens only there.
+#[test]
+fn a_peer_that_serves_at_a_name_is_reached_by_that_name() {
+    let site = Site::new();
+    let serve = |admin: Admin| admin.token(TOKEN).serve("localhost:0").unwrap();
+    let (b, server) = App::start_after(&site.log, site.member("b"), serve);
+    let peer = format!("localhost:{}", server.address().port());
+    let a = site.start_with(0, |it| it.token(TOKEN).peers([peer]));
+    a.client.post("/api/pause").ok();
+    assert!(b.handle.is_paused());
+    assert_eq!(column(&a.view()["replicas"], "state"), json!(["ok", "ok"]));
+}
+
+#[test]
+fn a_peer_with_two_addresses_runs_an_action_once() {
+    let (site, (report, reported)) = (Site::new(), mpsc::channel());
+    let router = |admin: Admin| admin.token(TOKEN).on_action(move |_| _ = report.send(())).router();
+    let (_b, router) = App::start_after(&site.log, site.member("b"), router);
+    let peers = [(); 2].map(|()| mounted::serve(router.clone().unwrap()).port);
+    let peers = peers.map(|port| format!("127.0.0.1:{port}"));
+    site.start_with(0, |it| it.token(TOKEN).peers(peers)).client.post("/api/pause?key=a").ok();
+    assert_eq!(reported.try_iter().count(), 1);
+}
+
+#[test]
 fn invalid_peers_are_refused_at_the_start() {
     let app = App::parking();
     for peer in [

@@ -1,4 +1,4 @@
-//! Prints the warnings that a log reports through `tracing`, such as a full volume or a suspended primary.
+//! Prints the warnings that the library reports through `tracing`, such as a full volume or a peer with another token.
 
 use std::fmt::{Debug, Write};
 
@@ -6,8 +6,12 @@ use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-/// A consumer's warnings reach `on_warning`, so their events are left out.
-const TARGETS: [&str; 2] = ["procession_file", "procession::postgres"];
+/// Starts the targets of all the library's crates.
+const LIBRARY: &str = "procession";
+/// Logs how a consumer has ended, which the command reports from its result.
+const OUTCOME_TARGET: &str = "procession_core::consumer::engine::shutdown";
+/// Marks the events of the warnings that a command prints through `on_warning`.
+const HOOK_FIELD: &str = "warning";
 
 /// Passes each warning to `print`.
 pub(crate) fn install(print: fn(&str)) {
@@ -20,7 +24,9 @@ struct Warnings(fn(&str));
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN
-            && TARGETS.iter().any(|it| metadata.target().starts_with(it))
+            && metadata.target().starts_with(LIBRARY)
+            && metadata.target() != OUTCOME_TARGET
+            && metadata.fields().field(HOOK_FIELD).is_none()
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

@@ -83,10 +83,11 @@ fn members(view: &Value) -> String {
     let mut table =
         Table::new([("MEMBER", Left), ("ADDRESS", Left), ("PARTITIONS", Right), ("STATE", Left)]);
     for replica in items(&view["replicas"]) {
-        let problem = |it: &Value| match ["error", "remedy"].map(|field| &it[field]) {
-            [Value::Null, Value::Null] => words(&it["kind"]),
-            [Value::Null, detail] | [detail, _] => {
-                format!("{}: {}", words(&it["kind"]), text(detail))
+        let problem = |it: &Value| {
+            let details = ["error", "cause", "remedy"].map(|field| &it[field]);
+            match details.into_iter().find(|detail| !detail.is_null()) {
+                Some(detail) => format!("{}: {}", words(&it["kind"]), text(detail)),
+                None => words(&it["kind"]),
             }
         };
         let problems: Vec<_> = items(&replica["health"]["problems"]).iter().map(problem).collect();
