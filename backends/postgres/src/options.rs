@@ -91,7 +91,8 @@ impl PostgresOptions {
         self
     }
 
-    /// Fails with [`NotFound`](ErrorKind::NotFound) instead of creating the log or the tables.
+    /// Fails with [`NotFound`](ErrorKind::NotFound) instead of creating the log or the tables. Tables of an earlier
+    /// release are still upgraded.
     pub const fn must_exist(mut self) -> Self {
         self.must_exist = true;
         self
@@ -110,20 +111,20 @@ impl PostgresOptions {
         self
     }
 
-    /// The size at which a segment's table is full; 64 MiB by default, and at least 64 KiB. Retention drops whole
-    /// segments.
+    /// The size of a segment, the step in which retention deletes; 64 MiB by default, and at least 64 KiB.
     pub const fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = Some(bytes);
         self
     }
 
-    /// Drops segments whose records are all older than this. By default, records are kept forever.
+    /// Deletes segments whose records are all older than this. By default, records are kept forever.
     pub fn retain_for(mut self, age: Duration) -> Self {
         self.retain_ms = Some(signed(age.as_millis()));
         self
     }
 
-    /// Drops the oldest segment while the others, with their indexes, have this many bytes.
+    /// Deletes the oldest segment while the others have this many bytes. A record counts with its uncompressed size,
+    /// plus 100 bytes for its row and its index entry.
     pub fn retain_bytes(mut self, bytes: u64) -> Self {
         self.retain_bytes = Some(signed(bytes));
         self
@@ -135,7 +136,7 @@ impl PostgresOptions {
         self
     }
 
-    /// Whether retention also drops records that a subscription has not finished; false by default.
+    /// Whether retention also deletes records that a subscription has not finished; false by default.
     pub const fn trim_unfinished(mut self, trims: bool) -> Self {
         self.trim_unfinished = Some(trims);
         self
@@ -170,7 +171,7 @@ impl PostgresOptions {
         };
         let db = Db::new(&pool).await?;
         match self.must_exist {
-            true => schema::check(&pool).await?,
+            true => schema::migrate_existing(&pool).await?,
             false => schema::migrate(&pool).await?,
         }
         let statement = Statement::new(

@@ -31,7 +31,15 @@ pub fn migrations() -> Vec<Migration> {
     macro_rules! files {
         ($($name:literal),*) => {[$(($name, include_str!(concat!("../migrations/", $name, ".sql")))),*]};
     }
-    let files = files!("0001_logs", "0002_members", "0003_outputs");
+    let files = files!(
+        "0001_logs",
+        "0002_members",
+        "0003_outputs",
+        "0004_plain_tables",
+        "0005_histories",
+        "0006_idle",
+        "0007_holds"
+    );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }
 
@@ -48,13 +56,21 @@ pub fn migrations() -> Vec<Migration> {
 /// error of the database.
 pub async fn migrate(pool: &PgPool) -> Result<(), Error> {
     let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| upgrade(connection).boxed());
-    accept("migrate the log tables", version.await.flatten())
+    accept("migrate the log tables", version.await.flatten()).map_err(|error| match error.kind() {
+        ErrorKind::Denied => error.with_hint(
+            "call `procession::postgres::migrate` as the owner of the tables, with the right to create in their schema",
+        ),
+        _ => error,
+    })
 }
 
-/// Fails with `NotFound` if the tables are missing or older than this release, and with `Version` if they need a newer one.
-pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
+/// Like [`migrate`], but fails with `NotFound` if the tables are missing.
+pub(crate) async fn migrate_existing(pool: &PgPool) -> Result<(), Error> {
     let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| version(connection).boxed());
-    accept("check the log tables", version.await.flatten())
+    match version.await.flatten() {
+        Ok(version) if (1..known()).contains(&version) => migrate(pool).await,
+        version => accept("check the log tables", version),
+    }
 }
 
 fn accept(operation: &'static str, version: sqlx::Result<i64>) -> Result<(), Error> {
@@ -79,7 +95,7 @@ async fn upgrade(connection: &mut PgConnection) -> sqlx::Result<i64> {
     // At a stricter level, the snapshot would be older than the lock. A frozen process must not keep the lock. The
     // number is "proclog" in ASCII.
     let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s';
-        SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock(31651020126580583)";
+        SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = 0; SELECT pg_advisory_xact_lock(31651020126580583)";
     let mut transaction = connection.begin_with(begin).await?;
     let applied = version(&mut transaction).await?;
     for migration in migrations().into_iter().filter(|it| it.version > applied) {

@@ -16,13 +16,12 @@ async fn a_long_transaction_delays_no_other_key_and_outlasts_housekeeping_and_a_
     let db = database().await;
     let (log, seen) = (PostgresLog::open(&db.pool, "orders").await.unwrap(), Seen::default());
     seen.consume(&log);
-    // Its snapshot never shows that the senders have moved to the other staging table.
     let mut long = db.pool.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await.unwrap();
     for round in 0..4 {
         log.send_in(&mut long, Record::new("long", (400 + round).to_string())).await.unwrap();
         commit(&db.pool, &log, numbered(round * 100..round * 100 + 100)).await;
         seen.expect(0..round * 100 + 100).await;
-        execute(&db.pool, "UPDATE procession_log_slot SET since_ms = 0").await;
+        execute(&db.pool, "UPDATE procession_log_sweeps SET time_ms = 0").await;
         execute(
             &db.pool,
             "SELECT procession_log_maintain(id) FROM procession_logs WHERE name = 'orders'",

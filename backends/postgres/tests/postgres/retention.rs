@@ -95,20 +95,27 @@ async fn retention_behind_the_moving_cursor_of_a_tenant_repeats_nothing_after_a_
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
-async fn retention_waits_for_pg_dump() {
+async fn retention_deletes_in_pages_and_the_snapshot_of_a_backup_keeps_its_records() {
     let db = database().await;
-    let dump = PgPool::connect(&format!("{}?application_name=pg_dump", db.url)).await.unwrap();
-    let log = PostgresLog::open(&db.pool, "orders").retain_for(Duration::ZERO).await.unwrap();
-    commit(&db.pool, &log, numbered(0..100)).await;
-    log.ends(Position::End).await.unwrap();
-    maintain(&db.pool).await;
-    assert_eq!(read_all(&log).await.len(), 100);
-    dump.close().await;
-    let is_trimmed = async || {
-        maintain(&db.pool).await;
-        log.ends(Position::Earliest).await.unwrap() == log.ends(Position::End).await.unwrap()
-    };
-    eventually("the segment is dropped", is_trimmed).await;
+    migrate(&db.pool).await.unwrap();
+    let sql = "SELECT procession_log_open('orders', 1, NULL, NULL, 0, NULL, NULL);
+        SELECT procession_send('orders', 'a', rpad('', CASE WHEN n <= 9 THEN 1000000 ELSE 1 END))
+        FROM generate_series(1, 10010) n";
+    execute(&db.pool, sql).await;
+    execute(&db.pool, "SELECT procession_log_tick(id) FROM procession_logs, generate_series(1, 3)")
+        .await;
+    let rows = "SELECT count(*) FROM procession_log_records";
+    let mut backup = db.pool.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await.unwrap();
+    sqlx::query(rows).execute(&mut *backup).await.unwrap();
+    let mut left = Vec::new();
+    for _ in 0..10 {
+        execute(&db.pool, "SELECT procession_log_maintain(id) FROM procession_logs").await;
+        left.push(number(&db.pool, rows).await);
+    }
+    left.dedup();
+    assert_eq!(left, [10_010, 10_001, 1, 0]);
+    let kept: i64 = sqlx::query_scalar(rows).fetch_one(&mut *backup).await.unwrap();
+    assert_eq!(kept, 10_010);
 }
 
 #[tokio::test]
@@ -142,22 +149,24 @@ async fn housekeeping_empties_the_working_tables_and_loses_no_record_of_an_unuse
         INSERT INTO procession_log_keys SELECT id, generate_series(1, 30000) FROM procession_logs WHERE name = 'orders'";
     execute(&db.pool, sql).await;
     commit(&db.pool, &log, numbered(0..100)).await;
+    log.ends(Position::End).await.unwrap();
     for _ in 0..3 {
-        execute(&db.pool, "UPDATE procession_log_slot SET since_ms = 0").await;
+        execute(&db.pool, "UPDATE procession_log_sweeps SET time_ms = 0").await;
         maintain(&db.pool).await;
     }
     let count =
         async |rows| number(&db.pool, &format!("SELECT count(*) FROM procession_log_{rows}")).await;
-    let own = |table| format!("{table} JOIN procession_logs ON id = log WHERE name = 'orders'");
-    assert_eq!((count("staged".to_owned()).await, count(own("ticks")).await), (0, 1));
+    let own = |table| format!("{table} JOIN procession_logs l ON l.id = log WHERE name = 'orders'");
+    assert_eq!((count(own("staged")).await, count(own("ticks")).await), (0, 1));
     assert_eq!(count(own("keys")).await, 20_001);
     assert_eq!(read_all(&log).await.len(), 100);
     assert_eq!(payloads(&PostgresLog::open(&db.pool, "unused").await.unwrap()).await, ["kept"]);
+    assert_eq!(count("staged".to_owned()).await, 0);
 }
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
-async fn the_staging_table_is_emptied_while_new_keys_keep_arriving() {
+async fn a_round_of_housekeeping_ends_while_new_keys_keep_arriving() {
     let db = database().await;
     migrate(&db.pool).await.unwrap();
     execute(&db.pool, "SELECT procession_log_create('orders', 1)").await;
@@ -166,7 +175,7 @@ async fn the_staging_table_is_emptied_while_new_keys_keep_arriving() {
     execute(&db.pool, sql).await;
     let is_busy = "SELECT procession_log_maintain(id)::INT::BIGINT FROM procession_logs";
     assert_eq!(number(&db.pool, is_busy).await, 0);
-    assert_eq!(number(&db.pool, "SELECT slot::BIGINT FROM procession_log_slot").await, 1);
+    assert_eq!(number(&db.pool, "SELECT count(*) FROM procession_log_keys").await, 20_001);
 }
 
 #[tokio::test]

@@ -136,8 +136,8 @@ async fn progress_is_not_stored_if_its_outputs_cannot_be() {
         builder.run_local(async |turn| copy(&turn, &output)).await
     };
     let id = number(&db.pool, "SELECT id::BIGINT FROM procession_logs WHERE name = 'copies'").await;
-    let alter = format!("ALTER TABLE procession_log_{id}_1");
-    execute(&db.pool, &format!("{alter} ADD CONSTRAINT closed CHECK (false)")).await;
+    let alter = "ALTER TABLE procession_log_records";
+    execute(&db.pool, &format!("{alter} ADD CONSTRAINT closed CHECK (log <> {id})")).await;
     run().await.unwrap_err();
     assert_eq!(source.lag("copy").await.unwrap().iter().sum::<u64>(), 20);
     execute(&db.pool, &format!("{alter} DROP CONSTRAINT closed")).await;
