@@ -116,19 +116,20 @@ TARGETS = [
     rate("CPU-bound handler, two workers", 1.9, "workers", "procession-2", "procession-1", "one worker"),
     *(
         target
-        for ours in ("producer", "send_all_in")
+        for ours, ratio in (("producer", 2), ("send_all_in", 1.3))
         for target in (
-            rate(f"PostgreSQL, `{ours}`", 5, "postgres-batches", ours, "pgmq-rr"),
+            rate(f"PostgreSQL, `{ours}`", ratio, "postgres-batches", ours, "pgmq-rr"),
             Target(f"PostgreSQL, `{ours}`", "Records/s", 30_000, "postgres-batches", (ours, "records_per_s")),
         )
     ),
+    rate("PostgreSQL, one record per transaction", 1, "postgres-singles", "send_in", "pgmq-head"),
     rate("PostgreSQL, a blocked key", 0.9, "postgres-blocked", "producer-behind-1000000", "producer", "none"),
     rate("PostgreSQL, `send_in`", 0.8, "postgres-send", "send_in", "insert", "a plain `INSERT`"),
     rate("PostgreSQL, an old snapshot", 0.7, "postgres-snapshot", "snapshot-held", "no-snapshot", "none"),
     *(
         Target(f"PostgreSQL, {path}", HEADINGS[key], goal, f"postgres-{case}", (contender, key), is_upper_limit=True)
         for path, goal, case, contender, key in (
-            ("from a commit to its turn", 50_000, "latency", "1,000/s", "p99_us"),
+            ("from a commit to its turn", 25_000, "latency", "1,000/s", "p99_us"),
             ("an idle member", 10, "idle", OURS, "statements_per_s"),
             ("a lease of 10 s", 11_000, "takeover", OURS, "takeover_ms"),
         )

@@ -120,7 +120,12 @@ impl Logs {
     #[cfg(feature = "postgres")]
     async fn on_postgres(scenario: &Scenario) -> Result<Self, Error> {
         let server = std::env::var("PROCESSION_POSTGRES").expect("run under scripts/postgres");
-        let url = format!("{server}?log=scenario-{}-{:x}", scenario.seed, fastrand::u64(..));
+        let name = format!("scenario_{}_{:x}", scenario.seed, fastrand::u64(..));
+        let mut url = format!("{server}?log={name}");
+        if std::env::var_os("PROCESSION_MIGRATED").is_some() {
+            create_released(&server, &name, scenario.partitions);
+            url = format!("{server}?options=-csearch_path%3D{name}&log={name}");
+        }
         let connect = |url: &str| procession::PostgresLog::connect(url);
         let source = connect(&url).partitions(scenario.partitions).await?;
         Ok(Self {
@@ -185,4 +190,17 @@ fn file_options(scenario: &Scenario, folder: &Path) -> [OpenOptions; 2] {
         source = source.segment_bytes(8 << 10).record_bytes_max(1 << 10).retain_bytes(8 << 10);
     }
     [source, open("letters").partitions(2)]
+}
+
+/// Creates the schema `name`, with the tables of release 1160061 and the log `name`.
+#[cfg(feature = "postgres")]
+fn create_released(server: &str, name: &str, partitions: u32) {
+    let mut psql = std::process::Command::new("psql");
+    psql.args([server, "-1", "-c", &format!("CREATE SCHEMA {name}; SET search_path = {name}")]);
+    for migration in &procession::postgres::migrations()[..3] {
+        psql.args(["-c", migration.sql]);
+    }
+    psql.args(["-c", &format!("SELECT procession_log_create('{name}', {partitions})")]);
+    let output = psql.output().expect("psql is installed");
+    assert!(output.status.success(), "{output:?}");
 }

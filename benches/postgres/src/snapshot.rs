@@ -14,10 +14,10 @@ use crate::ledger::{Entry, Ledger};
 use crate::ours::{LOG, commit, consuming};
 use crate::settings::Settings;
 
-/// The bytes of the segments, of the staging tables and of the log's other tables, with their indexes.
-const SIZES: &str = r"SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::BIGINT
+/// The bytes of the records, of the staging table and of the log's other tables, with their indexes.
+const SIZES: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::BIGINT
     FROM (VALUES (1), (2), (3)) kinds (kind) LEFT JOIN pg_class c ON relkind = 'r' AND kind = CASE
-        WHEN relname ~ '^procession_log_\d' THEN 1 WHEN relname ~ '^procession_log_staged' THEN 2
+        WHEN relname = 'procession_log_records' THEN 1 WHEN relname = 'procession_log_staged' THEN 2
         WHEN relname ~ '^procession_log' THEN 3 END
     GROUP BY kind ORDER BY kind";
 

@@ -6,7 +6,7 @@ use procession_conformance::{LogFactory, LogSetup, StoreFactory};
 use procession_core::{BoxFuture, Error, Log, Offset, OffsetStore, Partition};
 use procession_postgres::PostgresLog;
 
-use crate::support::{RUNTIME, database, execute};
+use crate::support::{RUNTIME, database, execute, prepare_log};
 
 /// Has the URL of the check's log, once that is created.
 #[derive(Default)]
@@ -24,7 +24,10 @@ impl LogFactory for Factory {
     fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
         let options = PostgresLog::connect(&self.url()).partitions(setup.partitions);
         let options = options.record_bytes_max(setup.record_bytes_max);
-        Box::pin(async { Ok(Arc::new(options.await?) as _) })
+        Box::pin(async move {
+            prepare_log(self.0.get().unwrap(), "checked", setup.partitions).await;
+            Ok(Arc::new(options.await?) as _)
+        })
     }
 
     fn reopen(&self, log: Arc<dyn Log>) -> Option<BoxFuture<'_, Result<Arc<dyn Log>, Error>>> {
@@ -52,7 +55,11 @@ impl LogFactory for Factory {
 
 impl StoreFactory for Factory {
     fn create(&self) -> BoxFuture<'_, Result<Arc<dyn OffsetStore>, Error>> {
-        Box::pin(async { Ok(Arc::new(PostgresLog::connect(&self.url()).await?.store()) as _) })
+        let options = PostgresLog::connect(&self.url());
+        Box::pin(async {
+            prepare_log(self.0.get().unwrap(), "checked", 8).await;
+            Ok(Arc::new(options.await?.store()) as _)
+        })
     }
 
     fn reopen(

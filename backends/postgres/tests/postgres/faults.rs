@@ -11,6 +11,7 @@ use sqlx::postgres::PgPoolOptions;
 
 use crate::support::{
     Proxy, Seen, Server, commit, database, eventually, execute, number, numbered, payloads,
+    send_numbered,
 };
 
 async fn send(log: &PostgresLog, numbers: std::ops::Range<u32>) {
@@ -201,17 +202,12 @@ async fn a_dump_restored_into_a_new_cluster_has_each_record_once_and_fences_old_
     let claim = log.store().claim(key, Epoch::FIRST, Some(Offset::ZERO)).await;
     let (epoch, progress) = &claim.unwrap().unwrap();
     drop(log);
-    let send = |numbers| {
-        format!(
-            "SELECT procession_send('orders', 'key-' || n % 20, n::TEXT) FROM generate_series({numbers}) n"
-        )
-    };
-    execute(&db.pool, &send("100, 199")).await;
+    execute(&db.pool, &send_numbered(100..200)).await;
 
     let server = Server::start();
     server.restore(&db.url);
     let pool = PgPool::connect(&server.url).await.unwrap();
-    execute(&pool, &send("200, 299")).await;
+    execute(&pool, &send_numbered(200..300)).await;
     let (log, seen) = (PostgresLog::open(&pool, "orders").await.unwrap(), Seen::default());
     seen.consume(&log);
     seen.expect(0..300).await;

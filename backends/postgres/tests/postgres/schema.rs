@@ -184,3 +184,36 @@ async fn tables_that_have_lost_their_initial_rows_refuse_to_send_and_say_why() {
     let error = PostgresLog::open(&db.pool, "orders").await.unwrap_err();
     assert!(error.to_string().contains("restored without their data"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn default_privileges_give_no_access_to_a_new_installation() {
+    let db = database().await;
+    let web = db.url.rsplit_once('/').unwrap().1;
+    execute(&db.pool, &format!("CREATE ROLE {web}")).await;
+    for kind in ["TABLES", "SEQUENCES", "FUNCTIONS"] {
+        let grant =
+            format!("ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT ALL ON {kind} TO {web}");
+        execute(&db.pool, &grant).await;
+    }
+    migrate(&db.pool).await.unwrap();
+    let usable = "SELECT proname::TEXT FROM pg_proc WHERE prosecdef AND has_function_privilege($1, oid, 'EXECUTE')
+        UNION ALL SELECT relname || ' ' || it FROM pg_class, unnest('{SELECT, INSERT, UPDATE, DELETE}'::TEXT[]) it
+        WHERE relname ~ '^procession' AND has_table_privilege($1, oid, it)";
+    let usable: Vec<String> =
+        sqlx::query_scalar(usable).bind(web).fetch_all(&db.pool).await.unwrap();
+    assert_eq!(usable, ["procession_log_migrations SELECT"]);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn every_table_is_plain_has_a_key_and_is_not_truncated_by_vacuum() {
+    let db = database().await;
+    migrate(&db.pool).await.unwrap();
+    let others = "SELECT t.relname::TEXT FROM pg_class t JOIN pg_class part ON part.oid IN (t.oid, t.reltoastrelid)
+        WHERE t.relname ~ '^procession' AND t.relkind IN ('r', 'p') AND (
+            t.relkind = 'r' AND 'vacuum_truncate=false' = ANY (part.reloptions)
+            AND EXISTS (SELECT FROM pg_index WHERE indrelid = t.oid AND indisprimary)) IS NOT TRUE";
+    let others: Vec<String> = sqlx::query_scalar(others).fetch_all(&db.pool).await.unwrap();
+    assert_eq!(others, [""; 0]);
+}

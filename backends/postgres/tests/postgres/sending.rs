@@ -5,7 +5,7 @@ use procession_postgres::PostgresLog;
 use sqlx::Connection;
 
 use crate::support::{
-    Seen, commit, database, eventually, execute, number, numbered, payloads, read_all,
+    Seen, commit, database, eventually, execute, guide, number, numbered, payloads, read_all,
 };
 
 #[tokio::test]
@@ -170,4 +170,25 @@ async fn readers_do_not_scan_the_records_of_an_open_transaction() {
         commit(&db.pool, &log, vec![Record::new("other", "")]).await;
         assert_eq!(payloads(&log).await.len(), round);
     }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_guides_trigger_adds_no_deadlock_to_updates_of_several_customers() {
+    let (db, [_, trigger]) = (database().await, guide("Triggers and other languages"));
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    execute(&db.pool, &format!("CREATE TABLE orders (id INT, customer INT); {trigger}")).await;
+    // The two halves have the same customers, in opposite orders.
+    execute(
+        &db.pool,
+        "INSERT INTO orders SELECT n, least(n, 199 - n) FROM generate_series(0, 199) n",
+    )
+    .await;
+    let update = async |half| {
+        for _ in 0..10 {
+            execute(&db.pool, &format!("UPDATE orders SET id = id WHERE id / 100 = {half}")).await;
+        }
+    };
+    tokio::join!(update(0), update(1));
+    assert_eq!(payloads(&log).await.len(), 2200);
 }

@@ -8,6 +8,8 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 /// Starts the targets of all the library's crates.
 const LIBRARY: &str = "procession";
+/// Has the warnings of a PostgreSQL server, such as those of a migration.
+const SERVER_TARGET: &str = "sqlx::postgres::notice";
 /// Logs how a consumer has ended, which the command reports from its result.
 const OUTCOME_TARGET: &str = "procession_core::consumer::engine::shutdown";
 /// Marks the events of the warnings that a command prints through `on_warning`.
@@ -24,7 +26,7 @@ struct Warnings(fn(&str));
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN
-            && metadata.target().starts_with(LIBRARY)
+            && (metadata.target().starts_with(LIBRARY) || metadata.target() == SERVER_TARGET)
             && metadata.target() != OUTCOME_TARGET
             && metadata.fields().field(HOOK_FIELD).is_none()
     }

@@ -7,7 +7,7 @@ use procession_core::{BoxFuture, ConsumerBuilder, Error, Log, Offset, Partition}
 use procession_postgres::PostgresLog;
 use sqlx::PgPool;
 
-use crate::support::{RUNTIME, database, execute};
+use crate::support::{RUNTIME, database, execute, prepare_log};
 
 /// Has the URL of a database.
 struct Members(String);
@@ -21,8 +21,12 @@ impl Members {
 
 impl MembershipFactory for Members {
     fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
-        let options = PostgresLog::connect(&format!("{}?log=log-{}", self.0, fastrand::u64(..)));
-        Box::pin(async move { Ok(Arc::new(options.partitions(setup.partitions).await?) as _) })
+        let name = format!("log-{}", fastrand::u64(..));
+        let options = PostgresLog::connect(&format!("{}?log={name}", self.0));
+        Box::pin(async move {
+            prepare_log(&self.0, &name, setup.partitions).await;
+            Ok(Arc::new(options.partitions(setup.partitions).await?) as _)
+        })
     }
 
     fn subscribe<'a>(

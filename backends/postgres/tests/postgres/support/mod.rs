@@ -1,8 +1,10 @@
 //! A new, empty database for each test.
 
+mod guide;
 mod process;
 mod proxy;
 mod records;
+mod released;
 mod server;
 
 use std::sync::LazyLock;
@@ -11,9 +13,11 @@ use std::time::{Duration, Instant};
 use sqlx::{AssertSqlSafe, Connection, PgConnection, PgPool};
 use tokio::runtime::Runtime;
 
+pub(crate) use self::guide::guide;
 pub(crate) use self::process::Process;
 pub(crate) use self::proxy::Proxy;
-pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all};
+pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all, send_numbered};
+pub(crate) use self::released::{create_released, prepare_log};
 pub(crate) use self::server::Server;
 
 /// For tests that do not run on tokio, such as the conformance suites.

@@ -16,6 +16,14 @@ pub(crate) fn numbered(numbers: std::ops::Range<u32>) -> Vec<Record> {
     numbers.map(|n| Record::new(format!("key-{}", n % 20), n.to_string())).collect()
 }
 
+/// The statement that sends these [`numbered`] records.
+pub(crate) fn send_numbered(numbers: std::ops::Range<u32>) -> String {
+    let (first, last) = (numbers.start, numbers.end - 1);
+    format!(
+        "SELECT procession_send('orders', 'key-' || n % 20, n::TEXT) FROM generate_series({first}, {last}) n"
+    )
+}
+
 pub(crate) async fn commit(pool: &PgPool, log: &PostgresLog, records: Vec<Record>) {
     let mut transaction = pool.begin().await.unwrap();
     log.send_all_in(&mut transaction, records).await.unwrap();

@@ -12,11 +12,35 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start() -> Self {
+        Self::start_with("$script start")
+    }
+
+    /// Of the version in `PROCESSION_POSTGRES_NEW_BIN`, if that is set.
+    pub(crate) fn start_newer() -> Self {
+        Self::start_with(
+            "PROCESSION_POSTGRES_BIN=${PROCESSION_POSTGRES_NEW_BIN:-$PROCESSION_POSTGRES_BIN} $script start",
+        )
+    }
+
+    /// Also returns the URL of its PgBouncer.
+    pub(crate) fn start_with_pgbouncer() -> (Self, String) {
+        let server = Self::start_with("$script start --pgbouncer");
+        let url = server.shell(r#". "$state/env"; echo $PROCESSION_PGBOUNCER"#);
+        (server, url)
+    }
+
+    fn start_with(command: &str) -> Self {
         let mut server = Self { state: tempfile::tempdir().unwrap(), url: String::new() };
-        server.url = server.shell(
-            r#"$script start --state "$state" >&2; . "$state/env"; echo $PROCESSION_POSTGRES"#,
-        );
+        server.url = server.shell(&format!(
+            r#"{command} --state "$state" >&2; . "$state/env"; echo $PROCESSION_POSTGRES"#
+        ));
         server
+    }
+
+    /// Runs shell commands as the server's user, beside its folder `data`, with its URL in `DATABASE`. Returns their output.
+    pub(crate) fn run(&self, commands: &str) -> String {
+        let quoted = commands.replace('\'', r"'\''");
+        self.shell(&format!("DATABASE={} as_server bash -eo pipefail -c '{quoted}'", self.url))
     }
 
     pub(crate) fn restart(&self) {
@@ -74,7 +98,7 @@ impl Server {
         // PostgreSQL refuses to run as root.
         let prelude = r#"set -eo pipefail
             as_server() (
-                cd "$state/home"; set -- "$(readlink "$state/bin")/$1" "${@:2}"
+                cd "$state/home"; PATH=$(readlink "$state/bin"):$PATH
                 [ "$EUID" -ne 0 ] || set -- setpriv --reuid nobody --regid "$(id -g nobody)" --clear-groups "$@"
                 exec "$@" </dev/null
             )"#;

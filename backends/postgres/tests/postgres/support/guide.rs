@@ -1,0 +1,13 @@
+//! The commands of the PostgreSQL guide.
+
+const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres.md");
+
+/// All code blocks between a heading and the next.
+pub(crate) fn guide<const N: usize>(heading: &str) -> [String; N] {
+    let guide = std::fs::read_to_string(GUIDE).unwrap();
+    let (_, rest) = guide.split_once(&format!("# {heading}\n")).unwrap();
+    let section = rest.split("\n##").next().unwrap();
+    let blocks = section.split("```").skip(1).step_by(2);
+    let without_language = |block: &str| block.split_once('\n').unwrap().1.to_owned();
+    blocks.map(without_language).collect::<Vec<_>>().try_into().unwrap()
+}
