@@ -21,6 +21,7 @@ mod dead_letter;
 mod error;
 mod executor;
 mod failure;
+mod history;
 mod ids;
 mod inspect;
 #[cfg(all(test, procession_shuttle))]
@@ -65,6 +66,8 @@ pub use executor::{
     TenantLimits, TenantState, TenantStatus, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
+#[doc(hidden)]
+pub use history::ClaimHistory;
 pub use ids::FencingToken;
 pub use inspect::Unfinished;
 pub use log::{

@@ -120,6 +120,13 @@ pub trait Log: Send + Sync {
         None
     }
 
+    /// A view whose appends fail with [`Fenced`](ErrorKind::Fenced) once the log's database has restarted or failed
+    /// over, for a writer whose source may be in that database. Not a public API.
+    #[doc(hidden)]
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        Ok(None)
+    }
+
     /// Whether a valid record of a batch is stored only if the batch's earlier valid records with its key are. A record
     /// is valid if it fits [`LogInfo`]. `false` by default: a key's [outputs](crate::Output) are then appended one at a
     /// time. Must be cheap.
@@ -310,6 +317,7 @@ macro_rules! forward_log {
             fn uncommitted(&self) -> Option<Arc<dyn Log>> { (**self).uncommitted() }
             fn appends_without_gaps(&self) -> bool { (**self).appends_without_gaps() }
             fn former_uuid(&self) -> Option<LogUuid> { (**self).former_uuid() }
+            async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> { (**self).pinned().await }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }
             fn append_blocking(&self, batch: Batch) -> Appending { (**self).append_blocking(batch) }
             async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

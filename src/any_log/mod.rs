@@ -185,6 +185,10 @@ impl Log for AnyLog {
         either!(self, log => log.uncommitted())
     }
 
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        either!(self, log => log.pinned().await)
+    }
+
     fn former_uuid(&self) -> Option<LogUuid> {
         either!(self, log => log.former_uuid())
     }

@@ -138,8 +138,8 @@ CREATE TABLE procession_log_records (
 
 -- `server` is the start time of the server that issued the transaction ids in `below` and `running`. They only narrow the
 -- search for staged rows: with a `page_id` and no `next_below`, ticks search all. `bytes` counts all records ever stored.
--- `id_max` is not used.
-ALTER TABLE procession_log_ticks ADD server TIMESTAMPTZ, ADD bytes BIGINT NOT NULL DEFAULT 0;
+-- `skipped` has the ticks that were left out when that server started. `id_max` is not used.
+ALTER TABLE procession_log_ticks ADD server TIMESTAMPTZ, ADD bytes BIGINT NOT NULL DEFAULT 0, ADD skipped INT8RANGE;
 
 -- A segment is a range of offsets that retention removes in one step. Only those from before this migration have a table.
 ALTER TABLE procession_log_segments ADD has_table BOOLEAN NOT NULL DEFAULT true, ADD bytes_before BIGINT NOT NULL DEFAULT 0;
@@ -430,8 +430,11 @@ BEGIN
     -- Transaction ids may be those of another cluster.
     t.server := pg_postmaster_start_time(); t.page_id := 0; t.next_below := NULL; t.next_running := NULL;
     IF t.origin = v_origin THEN
-        RETURN procession_log_save(t);
+        -- The server may be a restored copy. A client that has seen one of these ticks then proves it.
+        t.skipped := int8range(t.tick + 1, greatest(t.tick + 1, procession_log_now() * 1000));
+        RETURN procession_log_save(t, upper(t.skipped));
     END IF;
+    t.skipped := NULL;
     -- Offsets that the lost history had assigned must not be used again, so they continue from the clock.
     t.ends := ARRAY(SELECT greatest(e, procession_log_now() * 1000) FROM unnest(t.ends) WITH ORDINALITY u (e, n) ORDER BY n);
     t.origin := v_origin;

@@ -12,6 +12,7 @@ use procession_core::{
 };
 use sqlx::PgConnection;
 
+use crate::history::{Claims, Fence, SharedClaims};
 use crate::log::{Shared, Writer, stage};
 use crate::members::Members;
 use crate::store::PostgresStore;
@@ -37,7 +38,10 @@ use crate::transactions::{Transactions, elsewhere};
 /// [`Synced`](procession_core::Durability::Synced). A failover keeps acknowledged records only with synchronous
 /// replication.
 #[derive(Clone)]
-pub struct PostgresLog(pub(crate) Arc<Handle>);
+pub struct PostgresLog {
+    pub(crate) handle: Arc<Handle>,
+    pub(crate) fence: Option<Fence>,
+}
 
 pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -69,7 +73,7 @@ impl PostgresLog {
         transaction: &mut PgConnection,
         record: Record,
     ) -> Result<(), Error> {
-        stage(&self.0.shared, transaction, vec![record]).await
+        stage(&self.handle.shared, transaction, vec![record]).await
     }
 
     /// Like [`send_in`](Self::send_in), for several records in one statement.
@@ -81,7 +85,7 @@ impl PostgresLog {
         transaction: &'a mut PgConnection,
         records: I,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<'a, I> {
-        stage(&self.0.shared, transaction, records.into_iter().collect())
+        stage(&self.handle.shared, transaction, records.into_iter().collect())
     }
 
     /// Creates a producer with default settings, which sends outside any transaction of yours. Use
@@ -94,33 +98,48 @@ impl PostgresLog {
     /// Starts building a consumer for the subscription `name`. Consumers of one subscription share its partitions, on
     /// whichever hosts they run.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        let source = self.clone();
-        let builder = ConsumerBuilder::new(name, self.clone(), self.store())
-            .transactions(move |logs| source.transactions(logs));
+        let Handle { shared, home, members, lease, .. } = &*self.handle;
+        let claims = Arc::new(Claims::new(Arc::clone(shared), home.clone()));
+        let (source, of_source) = (self.clone(), Arc::clone(&claims));
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store().with_claims(&claims))
+            .transactions(move |logs| source.transactions(logs, of_source));
         // Logs of one schema share their store, so an added log needs no copy of the progress.
         let builder = builder.own_stores(|_| None).shares_store(|first, added| {
-            Self::of(first).zip(Self::of(added)).is_some_and(|(a, b)| a.0.home == b.0.home)
+            Self::of(first)
+                .zip(Self::of(added))
+                .is_some_and(|(a, b)| a.handle.home == b.handle.home)
         });
-        builder.membership(self.0.members.membership(self.0.lease))
+        let membership = members.membership(*lease, Arc::clone(&claims));
+        builder.membership(membership).with_history(Arc::new(SharedClaims(claims)))
     }
 
-    fn of(log: &dyn Log) -> Option<&Self> {
+    pub(crate) fn with_fence(&self, fence: Fence) -> Self {
+        Self { handle: Arc::clone(&self.handle), fence: Some(fence) }
+    }
+
+    pub(crate) fn of(log: &dyn Log) -> Option<&Self> {
         log.as_any()?.downcast_ref()
     }
 
-    fn transactions(&self, logs: &[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error> {
+    fn transactions(
+        &self,
+        logs: &[Arc<dyn Log>],
+        claims: Arc<Claims>,
+    ) -> Result<Arc<dyn TransactionalStore>, Error> {
         let shared = |log: &Arc<dyn Log>| match Self::of(&**log) {
-            Some(Self(handle)) if handle.home == self.0.home => Ok(Arc::clone(&handle.shared)),
+            Some(Self { handle, .. }) if handle.home == self.handle.home => {
+                Ok(Arc::clone(&handle.shared))
+            }
             _ => Err(elsewhere(&**log)),
         };
         let logs = logs.iter().map(shared).collect::<Result<_, _>>()?;
-        Ok(Arc::new(Transactions::new(self.0.shared.db.clone(), logs)))
+        Ok(Arc::new(Transactions::new(self.handle.shared.db.clone(), logs, claims)))
     }
 
     /// The store that has the progress of all subscriptions in this log's schema.
     #[must_use]
     pub fn store(&self) -> PostgresStore {
-        PostgresStore::new(self.0.shared.db.clone(), self.0.members.clone())
+        PostgresStore::new(self.handle.shared.db.clone(), self.handle.members.clone())
     }
 
     /// Reads and changes the progress of the subscription `name`: seek or skip. Changes are refused while it has
@@ -144,7 +163,14 @@ impl PostgresLog {
             status.owned = own.map(|(_, it)| (info.name.clone(), *it)).collect();
             status
         };
-        Ok(self.0.members.list(info.uuid, subscription).await?.into_iter().map(describe).collect())
+        Ok(self
+            .handle
+            .members
+            .list(info.uuid, subscription)
+            .await?
+            .into_iter()
+            .map(describe)
+            .collect())
     }
 
     /// The names of the subscriptions that have progress in this log, sorted.
@@ -194,7 +220,7 @@ impl PostgresLog {
             store.read(&Key { subscription: subscription.into(), log, partition }).await
         };
         // Progress first: concurrent commits then overstate the lag, and never understate it.
-        self.0.shared.refresh().await?;
+        self.handle.shared.refresh().await?;
         let mut committed = try_join_all((0..self.readable_partitions().get()).map(read)).await?;
         let earliest = self.ends(Position::Earliest).await?;
         let ends = self.ends(Position::End).await?;

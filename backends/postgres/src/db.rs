@@ -19,6 +19,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_FOR: Duration = Duration::from_secs(30);
 /// The SQLSTATE with which a function asks for READ COMMITTED.
 const WRONG_ISOLATION: &str = "25000";
+/// The SQLSTATE of `procession_log_expect`.
+const LOST_HISTORY: &str = "PR002";
 
 /// The constraint that a claim above the last epoch violates.
 const LAST_EPOCH: &str = "procession_log_last_epoch";
@@ -47,6 +49,15 @@ pub(crate) struct Failed {
     pub(crate) error: Error,
     /// The statement may have been committed.
     pub(crate) is_uncertain: bool,
+    /// `procession_log_expect` has refused it.
+    pub(crate) is_outdated: bool,
+}
+
+impl Failed {
+    /// The statement was not run.
+    pub(crate) const fn certain(error: Error) -> Self {
+        Self { error, is_uncertain: false, is_outdated: false }
+    }
 }
 
 impl Db {
@@ -110,7 +121,9 @@ impl Db {
     ) -> Result<Vec<PgRow>, Failed> {
         let db = self.clone();
         let attempt = self.on_runtime(async move { Ok(db.attempt(operation, statement).await) });
-        attempt.await.unwrap_or_else(|error| Err(Failed { error, is_uncertain: true }))
+        attempt
+            .await
+            .unwrap_or_else(|error| Err(Failed { is_uncertain: true, ..Failed::certain(error) }))
     }
 
     /// Like [`run`](Self::run), but retries transient errors for 30 s. Dropping the future ends the retries.
@@ -157,10 +170,15 @@ impl Db {
                 Err(error) => (error, false),
             };
             let is_answer = error.as_database_error().is_some();
+            let is_outdated = has_code(&error, LOST_HISTORY);
             let error = failed(operation.to_owned(), error);
             // A server that ends the session, or a proxy, may do so after the commit.
-            let is_rolled_back = is_answer && error.kind() != ErrorKind::Unavailable;
-            return Err(Failed { error, is_uncertain: is_uncertain && !is_rolled_back });
+            let is_rolled_back = is_outdated || is_answer && error.kind() != ErrorKind::Unavailable;
+            return Err(Failed {
+                error,
+                is_uncertain: is_uncertain && !is_rolled_back,
+                is_outdated,
+            });
         }
     }
 
@@ -278,6 +296,8 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     let database = error.as_database_error();
     let kind = match database.and_then(|it| it.code()).as_deref() {
         Some("42704") => Some(ErrorKind::NotFound),
+        // The caller's claims or its term will end, after which it writes again.
+        Some(LOST_HISTORY) => Some(ErrorKind::Unavailable),
         Some("54000") => Some(ErrorKind::TooLarge),
         Some("22004" | "22023") => Some(ErrorKind::Config),
         Some("23514") if database.and_then(|it| it.constraint()) == Some(LAST_EPOCH) => {

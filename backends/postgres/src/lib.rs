@@ -2,6 +2,7 @@
 
 mod api;
 mod db;
+mod history;
 mod log;
 mod log_impl;
 mod members;

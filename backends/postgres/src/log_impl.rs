@@ -12,16 +12,17 @@ use procession_core::{
 
 use crate::api::PostgresLog;
 use crate::db::Statement;
+use crate::history::{Fence, History};
 use crate::log::read;
 
 #[async_trait]
 impl Log for PostgresLog {
     fn info(&self) -> Arc<LogInfo> {
-        self.0.shared.layout().0
+        self.handle.shared.layout().0
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.0.shared.cleanup
+        self.handle.shared.cleanup
     }
 
     fn appends_without_gaps(&self) -> bool {
@@ -37,19 +38,24 @@ impl Log for PostgresLog {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.0.writer.append(batch)
+        self.handle.writer.append(batch, self.fence.as_ref())
+    }
+
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        let history = History::read(&self.handle.shared.db).await?;
+        Ok(Some(Arc::new(self.with_fence(Fence::Pinned(history)))))
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        read::records(&self.0.shared, wants, max).await
+        read::records(&self.handle.shared, wants, max).await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        read::ends(&self.0.shared, at).await
+        read::ends(&self.handle.shared, at).await
     }
 
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
-        let shared = &self.0.shared;
+        let shared = &self.handle.shared;
         let statement = Statement::new("SELECT FROM procession_log_resize($1, $2)")
             .bind(shared.id)
             .bind(i32::try_from(partitions).unwrap_or(i32::MAX));
@@ -58,17 +64,17 @@ impl Log for PostgresLog {
     }
 
     fn readable_partitions(&self) -> NonZeroU32 {
-        self.0.shared.layout().1
+        self.handle.shared.layout().1
     }
 
     async fn resizes(&self) -> Result<Vec<Resize>, Error> {
-        Ok(self.0.shared.resizes().await?.to_vec())
+        Ok(self.handle.shared.resizes().await?.to_vec())
     }
 
     /// The log has no index by key, so the records of each routing epoch wait for all earlier ones. The consumer lets
     /// other groups pass one that is isolated or parked.
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        let (resizes, mut barriers) = (self.0.shared.resizes().await?, Vec::new());
+        let (resizes, mut barriers) = (self.handle.shared.resizes().await?, Vec::new());
         for run in chunk.records.chunk_by(|a, b| a.routing == b.routing) {
             let records = run[0].offset..run[run.len() - 1].offset.after();
             let resize = resizes.iter().find(|resize| resize.routing == run[0].routing);
@@ -80,6 +86,6 @@ impl Log for PostgresLog {
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.shared.changed(seen).await
+        self.handle.shared.changed(seen).await
     }
 }

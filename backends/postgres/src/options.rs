@@ -212,7 +212,8 @@ impl PostgresOptions {
         let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
         let _stop = background::start(Arc::clone(&shared)).await;
         let (members, lease, home) = (Members::new(db), self.lease, column(row, 7)?);
-        Ok(PostgresLog(Arc::new(Handle { shared, writer, members, lease, home, _stop })))
+        let handle = Arc::new(Handle { shared, writer, members, lease, home, _stop });
+        Ok(PostgresLog { handle, fence: None })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The offset store.
 
 use std::fmt;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use procession_core::{
@@ -9,6 +10,7 @@ use procession_core::{
 use sqlx::postgres::PgRow;
 
 use crate::db::{Db, Statement, column, one, signed, uuid_at};
+use crate::history::{Claims, History};
 use crate::members::Members;
 
 /// The progress of subscriptions, in the database of a [`PostgresLog`](crate::PostgresLog). Progress has no size limit.
@@ -20,11 +22,17 @@ pub struct PostgresStore {
     members: Members,
     /// It serves an operator, who must not change the progress of a running subscription.
     is_offline: bool,
+    /// Set if it serves one consumer.
+    claims: Option<Arc<Claims>>,
 }
 
 impl PostgresStore {
     pub(crate) const fn new(db: Db, members: Members) -> Self {
-        Self { db, members, is_offline: false }
+        Self { db, members, is_offline: false, claims: None }
+    }
+
+    pub(crate) fn with_claims(self, claims: &Arc<Claims>) -> Self {
+        Self { claims: Some(Arc::clone(claims)), ..self }
     }
 
     pub(crate) fn offline(self) -> Self {
@@ -51,6 +59,8 @@ impl OffsetStore for PostgresStore {
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error> {
         self.check_offline(key).await?;
+        let floor =
+            self.claims.as_ref().and_then(|it| it.floor(key)).map_or(floor, |it| it.max(floor));
         let statement = keyed(CLAIM, key)
             .bind(signed(floor.get()))
             .bind(start.map(|it| signed(it.get())))
@@ -58,12 +68,18 @@ impl OffsetStore for PostgresStore {
             .bind(self.members.author(&key.subscription).filter(|_| !self.is_offline));
         let rows = self.db.run(format!("claim {key}"), statement).await?;
         let Some(row) = rows.first() else { return Ok(None) };
-        Ok(Some((epoch(column(row, 0)?), Progress::from_bytes(column(row, 1)?)?)))
+        let epoch = epoch(column(row, 0)?);
+        if let Some(claims) = &self.claims {
+            claims.add(key, epoch, History::at(row, 2)?);
+        }
+        Ok(Some((epoch, Progress::from_bytes(column(row, 1)?)?)))
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let sql = "SELECT * FROM procession_log_commit($1::TEXT[]::UUID[], $2, $3, $4, $5, $6)";
-        let statement = bind_commits(Statement::new(sql), batch);
+        let sql = "SELECT * FROM procession_log_commit($1::TEXT[]::UUID[], $2, $3, $4, $5, $6)
+            WHERE procession_log_expect($7, $8, $9, $10)";
+        let expected = self.claims.as_ref().map(|it| it.expected_of_commit()).unwrap_or_default();
+        let statement = expected.bind(bind_commits(Statement::new(sql), batch));
         Ok(match self.db.run("commit progress".to_owned(), statement).await {
             Ok(rows) => results(batch, &rows),
             Err(error) => vec![Committed::Unknown(error); batch.len()],
@@ -102,8 +118,8 @@ impl fmt::Debug for PostgresStore {
     }
 }
 
-const CLAIM: &str =
-    "SELECT epoch, progress FROM procession_log_claim_as($7, $1::TEXT::UUID, $2, $3, $4, $5, $6)";
+const CLAIM: &str = "SELECT epoch, progress, origin, started_us
+    FROM procession_log_claim_as($7, $1::TEXT::UUID, $2, $3, $4, $5, $6), procession_log_here()";
 
 fn keyed(sql: &'static str, key: &Key) -> Statement {
     let statement = Statement::new(sql).bind(key.log.to_string());

@@ -6,21 +6,24 @@ use async_trait::async_trait;
 use procession_core::{Commit, Committed, Emitted, Error, ErrorKind, Log, TransactionalStore};
 
 use crate::db::{Db, Failed, Statement};
+use crate::history::Claims;
 use crate::log::{Shared, bind_records};
 use crate::store::{bind_commits, results};
 
 const COMMIT: &str = "SELECT * FROM procession_log_commit_with(
-    $1::TEXT[]::UUID[], $2, $3, $4, $5, $6, $7::TEXT[]::UUID[], $8, $9, $10, $11, $12, $13, $14, $15)";
+    $1::TEXT[]::UUID[], $2, $3, $4, $5, $6, $7::TEXT[]::UUID[], $8, $9, $10, $11, $12, $13, $14, $15)
+    WHERE procession_log_expect($16, $17, $18, $19)";
 
 pub(crate) struct Transactions {
     db: Db,
     /// Indexed by [`Emitted::log`].
     logs: Vec<Arc<Shared>>,
+    claims: Arc<Claims>,
 }
 
 impl Transactions {
-    pub(crate) const fn new(db: Db, logs: Vec<Arc<Shared>>) -> Self {
-        Self { db, logs }
+    pub(crate) const fn new(db: Db, logs: Vec<Arc<Shared>>, claims: Arc<Claims>) -> Self {
+        Self { db, logs, claims }
     }
 
     fn statement(&self, batch: &[Commit<'_>], outputs: &[&[Emitted]]) -> Statement {
@@ -38,7 +41,8 @@ impl Transactions {
             .bind(commits.collect::<Vec<i32>>())
             .bind(records.clone().map(|it| it.log as i32 + 1).collect::<Vec<_>>())
             .bind(records.clone().map(place).collect::<Vec<_>>());
-        bind_records(statement, records.map(|it| &it.record))
+        let statement = bind_records(statement, records.map(|it| &it.record));
+        self.claims.expected_of_commit().bind(statement)
     }
 
     /// Learns of a resize, and copies the staged records that the outputs must follow. Returns why to commit again.
@@ -74,7 +78,7 @@ impl TransactionalStore for Transactions {
                     return results(batch, &rows);
                 }
                 // A claim waits for the lock on the progress, and its epoch fences a statement that arrives later.
-                Err(Failed { error, is_uncertain: true }) => break Committed::Unknown(error),
+                Err(Failed { error, is_uncertain: true, .. }) => break Committed::Unknown(error),
                 Err(Failed { error, .. }) => break Committed::Aborted(error),
             }
         };

@@ -19,6 +19,7 @@ mod inbox;
 mod outbox;
 mod reconcile;
 mod schema;
+mod server;
 mod session;
 mod versions;
 

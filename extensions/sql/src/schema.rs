@@ -53,7 +53,8 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
         "0007_additions",
         "0008_inbox_digests",
         "0009_timers",
-        "0010_sequences"
+        "0010_sequences",
+        "0011_hosts"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

@@ -248,6 +248,10 @@ impl Log for FileReader {
         None
     }
 
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        Ok(None)
+    }
+
     fn former_uuid(&self) -> Option<LogUuid> {
         None
     }

@@ -309,6 +309,10 @@ impl Log for FileLog {
         None
     }
 
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        Ok(None)
+    }
+
     fn former_uuid(&self) -> Option<LogUuid> {
         None
     }

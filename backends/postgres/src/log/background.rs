@@ -9,11 +9,11 @@ use futures::future::select;
 use procession_core::{Error, ErrorKind};
 use sqlx::__rt::{sleep, timeout};
 
+use super::schedule::Schedule;
 use super::shared::Shared;
 use super::watcher::watch;
 use crate::db::{Statement, column, one, runtime_gone};
 
-const MAINTAIN_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the steps of one round of housekeeping.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -50,10 +50,9 @@ async fn run_until(guard: Guard, stopped: oneshot::Receiver<()>) {
     select(select(pin!(watch), pin!(maintain(&guard.0))), stopped).await;
 }
 
-async fn maintain(shared: &Shared) {
-    let mut is_failing = false;
-    while !shared.db.is_closed() {
-        sleep(MAINTAIN_EVERY).await;
+async fn maintain(shared: &Arc<Shared>) {
+    let (mut schedule, mut is_failing) = (Schedule::of(shared), false);
+    while schedule.next().await {
         // Also shows a resize to a handle that only sends. A failure must not keep retention from freeing space.
         let result = shared.poll(&shared.db).await.and(maintain_once(shared).await);
         if let Some(error) = result.as_ref().err().filter(|_| !is_failing && !shared.db.is_closed())

@@ -4,6 +4,7 @@ pub(crate) mod background;
 mod columns;
 pub(crate) mod read;
 mod router;
+mod schedule;
 mod shared;
 mod stage;
 mod watcher;

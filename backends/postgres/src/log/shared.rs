@@ -88,7 +88,7 @@ impl Shared {
     }
 
     /// The number of the newest state that this handle has seen.
-    pub(super) fn tick(&self) -> i64 {
+    pub(crate) fn tick(&self) -> i64 {
         self.state.borrow().tick
     }
 

@@ -1,4 +1,4 @@
-//! Waits for records in all logs of a pool that are read, with one statement on one connection.
+//! Checks for records in all logs of a pool that are read, with one statement on one connection.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -12,10 +12,9 @@ use super::shared::Shared;
 use crate::db::{Backoff, Db, Statement, column};
 use crate::per_pool::PerPool;
 
-/// How long one statement waits on the server.
-const WAIT_MS: i32 = 500;
-/// The pause between waits. It lets the commits of a busy log collect.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The limits of the pause between checks. Between them, it is a hundredth of the time since the last change. No
+/// statement waits on the server, because that would hold a connection of a pooler.
+const PAUSE: [Duration; 2] = [Duration::from_millis(7), Duration::from_millis(150)];
 
 static WATCHERS: PerPool<mpsc::UnboundedSender<Weak<Shared>>> = PerPool::new();
 
@@ -39,28 +38,30 @@ pub(super) async fn watch(log: &Arc<Shared>) {
 
 /// Ends when the pool is closed, or no log is left.
 async fn run(pool: Db, mut added: mpsc::UnboundedReceiver<Weak<Shared>>) {
-    // A waiting statement would keep a connection of the application's pool busy.
-    let (db, mut watched) = (pool.dedicated(), Vec::new());
+    // Handlers can use all connections of the application's pool.
+    let (db, mut watched, mut changed_at) = (pool.dedicated(), Vec::new(), Instant::now());
     while !added.is_closed() && !pool.is_closed() {
         let new = std::iter::from_fn(|| added.try_recv().ok());
         watched.extend(new.map(|log| Watched { log, failing: None }));
         watched.retain(|it| it.log.strong_count() > 0);
-        step(&db, &mut watched).await;
-        sleep(PAUSE).await;
+        if step(&db, &mut watched).await {
+            changed_at = Instant::now();
+        }
+        sleep((changed_at.elapsed() / 100).clamp(PAUSE[0], PAUSE[1])).await;
     }
 }
 
-/// Waits once, and reads the state of each log that has changed.
-async fn step(db: &Db, watched: &mut [Watched]) {
+/// Reads the state of each log that has changed, and returns whether there was one.
+async fn step(db: &Db, watched: &mut [Watched]) -> bool {
     let now = Instant::now();
     let due = watched.iter_mut().filter(|it| it.failing.as_ref().is_none_or(|(_, at)| *at <= now));
     let mut due: Vec<_> = due.filter_map(|it| Some((it.log.upgrade()?, it))).collect();
     if due.is_empty() {
-        return;
+        return false;
     }
     let (ids, ticks): (Vec<_>, Vec<_>) = due.iter().map(|(log, _)| (log.id, log.tick())).unzip();
-    let statement = Statement::new("SELECT * FROM procession_log_wait($1, $2, $3)");
-    let rows = db.run("wait for records".to_owned(), statement.bind(ids).bind(ticks).bind(WAIT_MS));
+    let statement = Statement::new("SELECT * FROM procession_log_changed($1, $2)");
+    let rows = db.run("wait for records".to_owned(), statement.bind(ids).bind(ticks));
     let changed: Result<Vec<i32>, Error> =
         rows.await.and_then(|rows| rows.iter().map(|row| column(row, 0)).collect());
     for (number, (log, watched)) in (1..).zip(&mut due) {
@@ -71,6 +72,7 @@ async fn step(db: &Db, watched: &mut [Watched]) {
         };
         watched.note(log, result);
     }
+    changed.is_ok_and(|it| !it.is_empty())
 }
 
 impl Watched {

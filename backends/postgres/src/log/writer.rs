@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::columns;
 use super::shared::Shared;
 use crate::db::{Backoff, Failed, Statement, column, one, runtime_gone};
+use crate::history::{Expected, Fence};
 
 /// A statement takes no more records once it has reached one of these limits.
 const RECORDS_MAX: usize = 8192;
@@ -25,7 +26,15 @@ pub(crate) struct Writer(mpsc::UnboundedSender<Job>);
 
 struct Job {
     batch: Batch,
+    condition: Option<Condition>,
     reply: oneshot::Sender<OneOrMany<Outcome>>,
+}
+
+/// The history in which a batch may be stored, and the error in any other.
+#[derive(PartialEq)]
+struct Condition {
+    expected: Expected,
+    refusal: ErrorKind,
 }
 
 struct Reply(Mutex<oneshot::Receiver<OneOrMany<Outcome>>>);
@@ -46,9 +55,16 @@ impl Writer {
         Self(jobs)
     }
 
-    pub(crate) fn append(&self, batch: Batch) -> Appending {
+    pub(crate) fn append(&self, batch: Batch, fence: Option<&Fence>) -> Appending {
+        let condition = fence.map(|fence| Condition {
+            expected: fence.expected(),
+            refusal: match fence {
+                Fence::Claims(_) => ErrorKind::Unavailable,
+                Fence::Pinned(_) => ErrorKind::Fenced,
+            },
+        });
         let (count, (reply, receiver)) = (batch.records.len() as u32, oneshot::channel());
-        match self.0.send(Job { batch, reply }) {
+        match self.0.send(Job { batch, condition, reply }) {
             Ok(()) => Appending::waiting(Arc::new(Reply(Mutex::new(receiver))), 0, count),
             Err(mpsc::error::SendError(job)) => {
                 let refuse = |(_, record)| Outcome::Refused(record, runtime_gone());
@@ -72,13 +88,18 @@ impl Task {
     async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Job>) {
         let mut jobs = Vec::new();
         while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
-            let results = self.write_all(&jobs).await;
+            let mut results = Vec::new();
+            for run in jobs.chunk_by(|a, b| a.condition == b.condition) {
+                results.extend(self.write_all(run).await);
+            }
             let mut results = results.into_iter();
-            for Job { batch, reply } in jobs.drain(..) {
+            for Job { batch, reply, .. } in jobs.drain(..) {
                 let outcomes = batch.records.into_iter().zip(&mut results);
                 let outcomes = outcomes.map(|((_, record), result)| match result {
                     Ok(receipt) => Outcome::Stored(receipt),
-                    Err(Failed { error, is_uncertain: true }) => Outcome::Unknown(unknown(error)),
+                    Err(Failed { error, is_uncertain: true, .. }) => {
+                        Outcome::Unknown(unknown(error))
+                    }
                     Err(Failed { error, .. }) => Outcome::Refused(record, error),
                 });
                 let outcomes = outcomes.collect();
@@ -88,7 +109,7 @@ impl Task {
         }
     }
 
-    /// Returns a result for each record.
+    /// Returns a result for each record. The jobs have the same condition.
     async fn write_all(&mut self, jobs: &[Job]) -> Vec<Result<Receipt, Failed>> {
         let (_, readable) = self.shared.layout();
         let has_unknown =
@@ -114,8 +135,8 @@ impl Task {
             rest = later;
             // Later records must not overtake those that have failed.
             let result = match outage.clone() {
-                Some(error) => Err(Failed { error, is_uncertain: false }),
-                None => self.write(records).await,
+                Some(error) => Err(Failed::certain(error)),
+                None => self.write(records, jobs[0].condition.as_ref()).await,
             };
             match result {
                 Ok(receipts) => written.extend(receipts.into_iter().map(Ok)),
@@ -128,18 +149,28 @@ impl Task {
         let mut written = written.into_iter();
         let result = |check: Result<(), Error>| match check {
             Ok(()) => written.next(),
-            Err(error) => Some(Err(Failed { error, is_uncertain: false })),
+            Err(error) => Some(Err(Failed::certain(error))),
         };
         checks.into_iter().filter_map(result).collect()
     }
 
-    async fn write(&mut self, records: &[&(Partition, Record)]) -> Result<Vec<Receipt>, Failed> {
+    async fn write(
+        &mut self,
+        records: &[&(Partition, Record)],
+        condition: Option<&Condition>,
+    ) -> Result<Vec<Receipt>, Failed> {
         self.number += 1;
         let (shared, mut backoff, mut is_uncertain) = (&*self.shared, Backoff::new(), false);
         loop {
-            let (partitions, statement) = self.statement(records);
+            let (partitions, statement) = self.statement(records, condition);
             let ends = match shared.db.attempt(&shared.operation("append to"), statement).await {
                 Ok(rows) => one(&rows).and_then(|row| column::<Option<Vec<i64>>>(row, 0)),
+                Err(Failed { error, is_outdated: true, .. }) => {
+                    let kind = condition.map_or(error.kind(), |it| it.refusal);
+                    let error = Error::new(kind, shared.operation("append to"))
+                        .with_hint("the database has restarted or failed over since the source of these records was read");
+                    return Err(Failed { error, is_uncertain, is_outdated: true });
+                }
                 Err(failed) => {
                     is_uncertain |= failed.is_uncertain;
                     Err(failed.error)
@@ -158,24 +189,35 @@ impl Task {
                 Err(error) => error,
             };
             if !error.is_retryable() || backoff.is_exhausted() {
-                return Err(Failed { error: not_the_records_fault(error), is_uncertain });
+                return Err(Failed {
+                    is_uncertain,
+                    ..Failed::certain(not_the_records_fault(error))
+                });
             }
             sleep(backoff.next_delay()).await;
         }
     }
 
-    fn statement(&self, records: &[&(Partition, Record)]) -> (Vec<i32>, Statement) {
+    fn statement(
+        &self,
+        records: &[&(Partition, Record)],
+        condition: Option<&Condition>,
+    ) -> (Vec<i32>, Statement) {
         let (info, readable) = self.shared.layout();
         let place = |it: &&(Partition, Record)| info.reroute(it.0, &it.1, readable).get() as i32;
         let partitions: Vec<_> = records.iter().map(place).collect();
-        let sql = "SELECT procession_log_append($1, $2::TEXT::UUID, $3, $4, $5, $6, $7, $8, $9)";
+        let sql = "SELECT procession_log_append($1, $2::TEXT::UUID, $3, $4, $5, $6, $7, $8, $9)
+            WHERE NOT $10 OR procession_log_expect($11, $12, $13, $14)";
         let statement = Statement::new(sql)
             .bind(self.shared.id)
             .bind(self.id.as_str())
             .bind(self.number)
             .bind(info.routing.get() as i32)
             .bind(&partitions[..]);
-        (partitions, columns::bind(statement, records.iter().map(|it| &it.1)))
+        let statement = columns::bind(statement, records.iter().map(|it| &it.1));
+        let expected = condition.map(|it| it.expected.clone());
+        let statement = statement.bind(expected.is_some());
+        (partitions, expected.unwrap_or_default().bind(statement))
     }
 }
 

@@ -1,26 +1,76 @@
 //! Runs the statements of a pool's members in order, on a thread and a connection of their own.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::channel::{mpsc, oneshot};
-use procession_core::{Error, ErrorKind};
+use futures::channel::oneshot;
+use procession_core::{Error, ErrorKind, Leaseholder};
 use sqlx::postgres::PgRow;
+use tokio::sync::{Notify, mpsc};
 
-use crate::db::{Db, Statement, runtime_gone};
+use super::beats::Beats;
+use super::rows::{COLUMNS, leaseholder};
+use crate::db::{Db, Statement, column, runtime_gone, signed};
+use crate::history::History;
 use crate::per_pool::PerPool;
 
 /// The limits of the time for one statement, including the time to connect.
 const TIMEOUT: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(15)];
+/// How long a beat waits for the members that were asked to join it.
+const GATHER: Duration = Duration::from_millis(20);
+
+const BEAT: &str = "SELECT (member).id, (member).name, (member).process, (member).is_leaving, (member).left_ms,
+        (member).logs::TEXT[], (member).counts, (member).held_logs::TEXT[], (member).held_partitions,
+        origin, started_us, subscription, heartbeat
+    FROM procession_log_beat($1, $2, $3), procession_log_here()";
 
 static HEARTBEATS: PerPool<Heartbeat> = PerPool::new();
 
-type Request = (String, Statement, Duration, oneshot::Sender<Result<Vec<PgRow>, Error>>);
-
 /// The thread ends when this is dropped and the last statement has run.
 pub(super) struct Heartbeat(mpsc::UnboundedSender<Request>);
+
+pub(super) struct Renew {
+    pub(super) operation: String,
+    pub(super) subscription: String,
+    pub(super) member: Leaseholder,
+    pub(super) wants_more: bool,
+    /// Runs unless a beat stands for it. Its last parameter is the heartbeat's id, and is not bound yet.
+    pub(super) statement: Statement,
+    /// Makes the member renew now.
+    pub(super) due: Arc<Notify>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Answer {
+    pub(super) members: Vec<Leaseholder>,
+    /// `None` without members.
+    pub(super) history: Option<History>,
+}
+
+type Reply<T> = oneshot::Sender<Result<T, Error>>;
+
+enum Request {
+    Renew(Box<Renew>, Reply<Answer>),
+    Leave {
+        operation: String,
+        member: u64,
+        statement: Statement,
+        lease: Duration,
+        reply: Reply<()>,
+    },
+}
+
+struct Task {
+    /// The application's pool.
+    pool: Db,
+    db: Db,
+    beats: Beats,
+    due: HashMap<u64, Arc<Notify>>,
+    /// The renewals for which the next beat stands.
+    waiting: Vec<(Box<Renew>, Reply<Answer>)>,
+}
 
 impl Heartbeat {
     pub(super) fn of(db: &Db) -> std::io::Result<Arc<Self>> {
@@ -28,14 +78,14 @@ impl Heartbeat {
     }
 
     fn start(db: Db) -> std::io::Result<Self> {
-        let (sender, requests) = mpsc::unbounded();
+        let (sender, requests) = mpsc::unbounded_channel();
         let (ready, is_ready) = std::sync::mpsc::channel();
         // The runtime is built on the thread, because dropping one in a task panics.
         thread::Builder::new().name("procession-heartbeat".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     drop(ready);
-                    runtime.block_on(serve(&db, requests));
+                    runtime.block_on(async { Task::new(db).serve(requests).await });
                 }
                 Err(error) => _ = ready.send(error),
             }
@@ -43,33 +93,186 @@ impl Heartbeat {
         is_ready.recv().map_or(Ok(Self(sender)), Err)
     }
 
+    /// Dropping the future does not cancel the renewal.
+    pub(super) async fn renew(&self, renew: Renew) -> Result<Answer, Error> {
+        let (reply, result) = oneshot::channel();
+        _ = self.0.send(Request::Renew(Box::new(renew), reply));
+        result.await.unwrap_or_else(|_| Err(runtime_gone()))
+    }
+
     /// Dropping the future does not cancel the statement.
-    pub(super) async fn run(
+    pub(super) async fn leave(
         &self,
+        operation: String,
+        member: u64,
+        statement: Statement,
+        lease: Duration,
+    ) -> Result<(), Error> {
+        let (reply, result) = oneshot::channel();
+        _ = self.0.send(Request::Leave { operation, member, statement, lease, reply });
+        result.await.unwrap_or_else(|_| Err(runtime_gone()))
+    }
+}
+
+impl Task {
+    fn new(pool: Db) -> Self {
+        let db = pool.dedicated();
+        Self { pool, db, beats: Beats::new(), due: HashMap::new(), waiting: Vec::new() }
+    }
+
+    async fn serve(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
+        while let Some(request) = requests.recv().await {
+            self.beats.check(Instant::now());
+            self.take(request).await;
+            if !self.waiting.is_empty() {
+                self.gather(&mut requests).await;
+                self.beat().await;
+            }
+        }
+    }
+
+    /// Asks the other members to renew now. They then keep renewing at the same moments.
+    async fn gather(&mut self, requests: &mut mpsc::UnboundedReceiver<Request>) {
+        let mut missing: HashSet<_> = self.beats.others(Instant::now()).collect();
+        let mut queued: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
+        for (renew, _) in &self.waiting {
+            missing.remove(&renew.member.id);
+        }
+        for request in &queued {
+            missing.remove(&request.member());
+        }
+        missing.iter().filter_map(|id| self.due.get(id)).for_each(|due| due.notify_waiters());
+        let until = tokio::time::Instant::now() + GATHER;
+        while !missing.is_empty()
+            && let Ok(Some(request)) = tokio::time::timeout_at(until, requests.recv()).await
+        {
+            missing.remove(&request.member());
+            queued.push(request);
+        }
+        for request in queued {
+            self.take(request).await;
+        }
+    }
+
+    async fn take(&mut self, request: Request) {
+        match request {
+            Request::Renew(renew, reply)
+                if !renew.wants_more && self.beats.covers(&renew.member) =>
+            {
+                self.waiting.push((renew, reply));
+            }
+            Request::Renew(renew, reply) => _ = reply.send(self.renew_alone(*renew).await),
+            Request::Leave { operation, member, statement, lease, reply } => {
+                self.due.remove(&member);
+                self.waiting.retain(|(renew, _)| renew.member.id != member);
+                let result = self.run(operation, statement, lease).await;
+                if result.is_ok() {
+                    self.beats.left(member);
+                }
+                _ = reply.send(result.map(drop));
+            }
+        }
+    }
+
+    async fn renew_alone(&mut self, renew: Renew) -> Result<Answer, Error> {
+        let Renew { operation, member, wants_more, statement, due, .. } = renew;
+        self.due.insert(member.id, due);
+        self.beats.attach(&member, Instant::now());
+        let rows = self.run(operation, statement.bind(self.beats.id()), member.lease).await?;
+        let mut answer = Answer::default();
+        rows.iter().try_for_each(|row| answer.add(row))?;
+        self.beats.answered(&member, !wants_more, Instant::now());
+        Ok(answer)
+    }
+
+    /// Answers the waiting renewals.
+    async fn beat(&mut self) {
+        let waiting = std::mem::take(&mut self.waiting);
+        let Some(lease) = waiting.iter().map(|(it, _)| it.member.lease).min() else { return };
+        let names: HashSet<_> = waiting.iter().map(|(it, _)| it.subscription.as_bytes()).collect();
+        let statement = Statement::new(BEAT)
+            .bind(self.beats.id())
+            .bind(signed(self.beats.gap_max().as_millis()))
+            .bind(names.into_iter().collect::<Vec<_>>());
+        let rows = self.run(waiting[0].0.operation.clone(), statement, lease).await;
+        let beaten = rows.and_then(|rows| Beaten::decode(&rows, self.beats.id()));
+        if beaten.as_ref().is_ok_and(|it| it.renewed.is_empty()) {
+            self.beats = Beats::new();
+        }
+        for (renew, reply) in waiting {
+            let answer = match &beaten {
+                Ok(beaten) if beaten.renewed.contains(&renew.member.id) => {
+                    self.beats.answered(&renew.member, true, Instant::now());
+                    Ok(beaten
+                        .answers
+                        .get(renew.subscription.as_bytes())
+                        .cloned()
+                        .unwrap_or_default())
+                }
+                Ok(_) => self.renew_alone(*renew).await,
+                Err(error) => Err(error.clone()),
+            };
+            _ = reply.send(answer);
+        }
+    }
+
+    async fn run(
+        &mut self,
         operation: String,
         statement: Statement,
         lease: Duration,
     ) -> Result<Vec<PgRow>, Error> {
         // There is time for another connection before the member stops its turns.
         let timeout = (lease / 3).clamp(TIMEOUT[0], TIMEOUT[1]);
-        let (reply, result) = oneshot::channel();
-        _ = self.0.unbounded_send((operation, statement, timeout, reply));
-        result.await.unwrap_or_else(|_| Err(runtime_gone()))
+        if let Ok(result) =
+            tokio::time::timeout(timeout, self.db.attempt(&operation, statement)).await
+        {
+            return result.map_err(|failed| failed.error);
+        }
+        // The pool would wait for the same connection again.
+        self.db = self.pool.dedicated();
+        let hint = format!("the database did not answer within {timeout:.1?}");
+        Err(Error::new(ErrorKind::Timeout, operation).with_hint(hint))
     }
 }
 
-async fn serve(shared: &Db, mut requests: mpsc::UnboundedReceiver<Request>) {
-    let mut db = shared.dedicated();
-    while let Some((operation, statement, timeout, reply)) = requests.next().await {
-        let result = tokio::time::timeout(timeout, db.attempt(&operation, statement)).await;
-        let result = if let Ok(result) = result {
-            result.map_err(|failed| failed.error)
-        } else {
-            // The pool would wait for the same connection again.
-            db = shared.dedicated();
-            let hint = format!("the database did not answer within {timeout:.1?}");
-            Err(Error::new(ErrorKind::Timeout, operation).with_hint(hint))
-        };
-        _ = reply.send(result);
+impl Request {
+    fn member(&self) -> u64 {
+        match self {
+            Self::Renew(renew, _) => renew.member.id,
+            Self::Leave { member, .. } => *member,
+        }
+    }
+}
+
+impl Answer {
+    fn add(&mut self, row: &PgRow) -> Result<(), Error> {
+        self.members.push(leaseholder(row)?);
+        if self.history.is_none() {
+            self.history = Some(History::at(row, COLUMNS)?);
+        }
+        Ok(())
+    }
+}
+
+/// The result of a beat.
+#[derive(Default)]
+struct Beaten {
+    /// By subscription.
+    answers: HashMap<Vec<u8>, Answer>,
+    /// The members whose leases it has extended.
+    renewed: HashSet<u64>,
+}
+
+impl Beaten {
+    fn decode(rows: &[PgRow], heartbeat: i64) -> Result<Self, Error> {
+        let mut beaten = Self::default();
+        for row in rows {
+            beaten.answers.entry(column(row, COLUMNS + 2)?).or_default().add(row)?;
+            if column::<Option<i64>>(row, COLUMNS + 3)? == Some(heartbeat) {
+                beaten.renewed.insert(column::<i64>(row, 0)?.cast_unsigned());
+            }
+        }
+        Ok(beaten)
     }
 }

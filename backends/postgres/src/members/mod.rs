@@ -4,9 +4,13 @@
 //! |---|---|
 //! | `coordinator` | The statements of one member |
 //! | `heartbeat` | The thread and the connection on which they run |
+//! | `beats` | Decides which renewals share one statement; a state machine |
+//! | `rows` | Decodes the members |
 
+mod beats;
 mod coordinator;
 mod heartbeat;
+mod rows;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,6 +23,7 @@ use procession_core::{
 
 use self::coordinator::{DbCoordinator, leaseholders};
 use crate::db::Db;
+use crate::history::Claims;
 
 /// The members that have joined through one handle. Clones share them.
 #[derive(Clone, Debug)]
@@ -35,8 +40,8 @@ impl Members {
         Self { db, author: RandomState::new().hash_one(()).cast_signed(), joined: Arc::default() }
     }
 
-    pub(crate) fn membership(&self, lease: Duration) -> Arc<dyn Membership> {
-        Arc::new(PostgresMembership { members: self.clone(), lease })
+    pub(crate) fn membership(&self, lease: Duration, claims: Arc<Claims>) -> Arc<dyn Membership> {
+        Arc::new(PostgresMembership { members: self.clone(), lease, claims })
     }
 
     /// The first argument of `procession_log_claim_as`: `Some` while this handle has a member of the subscription.
@@ -65,6 +70,7 @@ impl Members {
 struct PostgresMembership {
     members: Members,
     lease: Duration,
+    claims: Arc<Claims>,
 }
 
 #[async_trait]
@@ -77,7 +83,9 @@ impl Membership for PostgresMembership {
         let Members { db, author, .. } = &self.members;
         let joined = Arc::<str>::from(&*subscription.name);
         self.members.joined().push(Arc::downgrade(&joined));
-        let coordinator = DbCoordinator::start(db, *author, joined, subscription, self.lease)?;
+        let claims = Arc::clone(&self.claims);
+        let coordinator =
+            DbCoordinator::start(db, *author, joined, subscription, self.lease, claims)?;
         LeaseMembership::new(coordinator).lease(self.lease).join(subscription, inlet).await
     }
 }

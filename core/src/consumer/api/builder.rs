@@ -161,6 +161,7 @@ impl ConsumerBuilder {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
         self.holds_retention = true;
         self.transactions = None;
+        self.options.history = None;
         if std::mem::take(&mut self.has_own_store) {
             self.own_stores.push((self.subscription.logs[0].info().uuid, (replaced, None)));
         }
@@ -170,6 +171,7 @@ impl ConsumerBuilder {
     /// Sets the membership that assigns partitions to the members of the subscription.
     pub fn membership(mut self, membership: impl Membership + 'static) -> Self {
         self.membership = Arc::new(membership);
+        self.options.history = None;
         self
     }
 

@@ -7,6 +7,7 @@ use super::handle::Handle;
 use crate::Error;
 use crate::consumer::report::Warning;
 use crate::executor::TurnId;
+use crate::history::ClaimHistory;
 use crate::types::{LogUuid, Offset, Partition, PartitionId};
 
 #[doc(hidden)]
@@ -15,6 +16,18 @@ impl ConsumerBuilder {
     pub const fn with_inbox(mut self) -> Self {
         self.options.has_inbox = true;
         self
+    }
+
+    /// For a backend whose store and membership end the claims of a lost history. Replacing either undoes it.
+    pub fn with_history(mut self, history: Arc<dyn ClaimHistory>) -> Self {
+        self.options.history = Some(history);
+        self
+    }
+
+    /// The value of [`with_history`](Self::with_history).
+    #[must_use]
+    pub fn history(&self) -> Option<Arc<dyn ClaimHistory>> {
+        self.options.history.clone()
     }
 
     /// Sets how [`LiveSeek::forget`](crate::LiveSeek::forget) deletes the marks of a subscription and a log.

@@ -11,6 +11,7 @@ use super::policy::{Policies, Policy};
 use super::retry::Retry;
 use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
+use crate::history::ClaimHistory;
 use crate::log::Log;
 use crate::membership::name::NAME_BYTES_MAX;
 use crate::membership::{OutOfRange, Subscription};
@@ -100,6 +101,7 @@ pub(crate) struct Options {
     pub(crate) forget: Option<Forget>,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
+    pub(crate) history: Option<Arc<dyn ClaimHistory>>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
     pub(crate) hooks: Hooks,
     pub(crate) observing: Observing,
@@ -156,6 +158,7 @@ impl Default for Options {
             outputs_budget: Budget::default(),
             exactly_once: false,
             transactions: None,
+            history: None,
             has_inbox: false,
             forget: None,
             guest_of: Vec::new(),

@@ -63,13 +63,17 @@ impl Config {
             false => SourceLogs::Fixed(identities),
         };
         let renames = Renames::default();
+        let fence = |log| match &options.history {
+            Some(history) => history.fence_log(log),
+            None => log,
+        };
         let dead_letter_logs =
-            options.policies.logs().into_iter().map(|log| renames.apply_to(log)).collect();
+            options.policies.logs().into_iter().map(|log| renames.apply_to(fence(log))).collect();
         let checks_turns = options.checks_keys()
             || options.filter.is_some()
             || options.keeps_newest
             || options.delay.is_some();
-        let output_logs = options.output_logs();
+        let output_logs = options.output_logs().into_iter().map(fence).collect();
         let output_names = options.outputs.iter().map(|log| log.info().name.clone()).collect();
         Self {
             subscription,

@@ -13,6 +13,7 @@ use sqlx::Pool;
 
 use super::apply::{Applier, InboxHandler};
 use super::consumer::InboxConsumer;
+use super::fence::InboxFence;
 use super::identity::{Entry, Identity};
 use super::shared::Shared;
 use super::{prune, shares};
@@ -238,7 +239,8 @@ impl<DB: Database> Inbox<DB> {
     pub fn for_workers(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
         let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
         let shared = Arc::clone(&self.shared);
-        builder.with_inbox().fence(Arc::clone(&shared)).on_forget(move |name, log, from| {
+        let fence = InboxFence { shared: Arc::clone(&shared), history: builder.history() };
+        builder.with_inbox().fence(fence).on_forget(move |name, log, from| {
             let (shared, from) = (Arc::clone(&shared), from.into_iter().collect());
             async move { prune::forget(&shared, &name, log, from).await.map(drop) }
         })

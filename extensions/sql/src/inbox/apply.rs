@@ -263,7 +263,8 @@ impl<DB: Database> Applier<DB> {
         let work = async {
             let hold_and_mark = async {
                 lease::hold::<DB>(tx, &self.subscription, turn).await?;
-                let mut new = mark::<DB>(tx, turn, key, backend.tag, marks, &self.notices).await?;
+                let (notices, hosts) = (&self.notices, &self.shared.hosts);
+                let mut new = mark::<DB>(tx, turn, key, backend.tag, marks, notices, hosts).await?;
                 let duplicates = (marks.len() - new.len()) as u64;
                 let timer =
                     Checked::check::<DB>(tx, &self.subscription, &marks[0], &mut new).await?;

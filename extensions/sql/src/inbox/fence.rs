@@ -1,19 +1,36 @@
 //! Records each claim's epoch in the database.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
-use procession_core::{Epoch, Error, ErrorKind, Fence, Key};
+use procession_core::{ClaimHistory, Epoch, Error, ErrorKind, Fence, Key};
 
 use super::shared::Shared;
-use super::tables;
+use super::{history, tables};
 use crate::database::Database;
 use crate::errors::failed;
 
+pub(super) struct InboxFence<DB: Database> {
+    pub(super) shared: Arc<Shared<DB>>,
+    pub(super) history: Option<Arc<dyn ClaimHistory>>,
+}
+
 #[async_trait]
-impl<DB: Database> Fence for Shared<DB> {
+impl<DB: Database> Fence for InboxFence<DB> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
+        let newest = self.raise_epoch(key, epoch).await?;
+        if let Some(history) = self.history.as_deref().filter(|_| newest == epoch) {
+            history::tie(&self.shared, history, key, epoch).await?;
+        }
+        Ok(newest)
+    }
+}
+
+impl<DB: Database> InboxFence<DB> {
+    async fn raise_epoch(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let operation = format!("raise the inbox's epoch for {key}");
         let raise = async {
-            let (_access, mut session) = self.writer().await?;
+            let (_access, mut session) = self.shared.writer().await?;
             // One statement outside a transaction, so that a process that is stopped here holds no lock.
             if session.run(|it| tables::raise::<DB>(it, key, epoch)).await? {
                 return Ok(Some(epoch));

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use procession_core::{Error, ErrorKind, Failure, Key, Offset, RecordId, Timestamp, Turn};
 
+use super::history::Hosts;
 use super::identity::{Entry, is_event};
 use super::notices::{Notice, Notices};
 use super::tables;
@@ -20,15 +21,18 @@ pub(super) async fn mark<DB: Database>(
     tag: i64,
     entries: &[Entry],
     notices: &Notices,
+    hosts: &Hosts,
 ) -> Result<Vec<Offset>, Failure> {
     let outage = |error| outage(MARK, error);
     let subscription = &*key.subscription;
+    let host = hosts.required::<DB>(connection, turn, key).await.map_err(outage)?;
     loop {
-        let new = tables::mark::<DB>(connection, key, turn.epoch(), tag, entries);
+        let new = tables::mark::<DB>(connection, key, turn.epoch(), tag, host, entries);
         let new = new.await.map_err(outage)?;
         if new.len() == entries.len() {
             return Ok(new);
         }
+        check_host::<DB>(connection, turn, host).await?;
         check_epoch::<DB>(connection, turn, key).await?;
         let (added, mut skipped): (Vec<_>, Vec<_>) =
             entries.iter().partition(|it| new.binary_search(&it.offset).is_ok());
@@ -59,6 +63,23 @@ pub(super) async fn mark<DB: Database>(
             .await
             .map_err(outage)?;
     }
+}
+
+/// Fails if the claim was made on another host.
+async fn check_host<DB: Database>(
+    connection: &mut DB::Connection,
+    turn: &Turn,
+    required: Option<i64>,
+) -> Result<(), Failure> {
+    let Some(required) = required else { return Ok(()) };
+    let host = tables::host::<DB>(connection).await.map_err(|error| outage(MARK, error))?;
+    if host.started_us + host.table == required {
+        return Ok(());
+    }
+    let error = Error::new(ErrorKind::Fenced, MARK).in_partition(turn.partition());
+    Err(Failure::unavailable(error.with_hint(
+        "the database has restarted or failed over, so the member claims the partition again",
+    )))
 }
 
 /// Fails if the partition has a newer claim.

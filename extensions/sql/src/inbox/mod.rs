@@ -8,6 +8,7 @@ mod commit;
 mod consumer;
 mod fence;
 mod group_commit;
+mod history;
 mod identity;
 mod lease;
 mod lent;

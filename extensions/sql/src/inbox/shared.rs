@@ -5,12 +5,14 @@ use std::sync::atomic::AtomicU64;
 use futures::lock::{Mutex, MutexGuard};
 use sqlx::Pool;
 
+use super::history::Hosts;
 use crate::database::{Database, Dialect};
 use crate::session::Session;
 
 pub(super) struct Shared<DB: Database> {
     pub(super) pool: Pool<DB>,
     pub(super) duplicates: AtomicU64,
+    pub(super) hosts: Hosts,
     /// Held while waiting for `writer`. The mutexes are not fair, and without this a task that writes
     /// continuously would take `writer` again before the waiting task runs.
     next_writer: Mutex<()>,
@@ -19,8 +21,8 @@ pub(super) struct Shared<DB: Database> {
 
 impl<DB: Database> Shared<DB> {
     pub(super) fn new(pool: Pool<DB>) -> Self {
-        let (duplicates, next_writer, writer) = Default::default();
-        Self { pool, duplicates, next_writer, writer }
+        let (duplicates, hosts, next_writer, writer) = Default::default();
+        Self { pool, duplicates, hosts, next_writer, writer }
     }
 
     /// On SQLite, waits for the other writes of this inbox. SQLite polls for its write lock, so a claim

@@ -7,6 +7,7 @@ use procession_core::{Epoch, Key, LogUuid, Offset, Partition, RecordId, Timestam
 
 use super::identity::Entry;
 use crate::database::{Database, Dialect, Param, by_dialect};
+use crate::server::started_us;
 
 /// A row of `procession_inbox`.
 pub(crate) struct Mark {
@@ -17,6 +18,23 @@ pub(crate) struct Mark {
     pub(crate) seen_at: Timestamp,
     /// `None` if an earlier release stored the mark.
     pub(crate) digest: Option<i64>,
+}
+
+/// Where the inbox is. A restart or a failover changes the first part, and a restored dump the second.
+pub(super) struct Host {
+    pub(super) started_us: i64,
+    pub(super) table: i64,
+}
+
+/// The conditions under which a turn is marked on PostgreSQL: it holds the lock `$9`, and `$10` is null or this host.
+macro_rules! on_host {
+    () => {
+        concat!(
+            " FROM pg_advisory_xact_lock($9) WHERE $10::BIGINT IS NULL OR $10 = ",
+            started_us!(),
+            " + 'procession_inbox'::regclass::oid::BIGINT"
+        )
+    };
 }
 
 macro_rules! select_marks {
@@ -53,6 +71,36 @@ pub(super) async fn epoch<DB: Database>(
     Ok(numbers::<DB>(connection, sql, key, &[]).await?.first().copied().and_then(Epoch::new))
 }
 
+/// For PostgreSQL. The sum of the parts identifies the host.
+pub(super) async fn host<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<Host> {
+    let sql = concat!("SELECT ", started_us!(), ", 'procession_inbox'::regclass::oid::BIGINT");
+    let rows = DB::fetch(connection, sql, &[]).await?;
+    let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
+    let number = |column| DB::int(row, column).map(Option::unwrap_or_default);
+    Ok(Host { started_us: number(0)?, table: number(1)? })
+}
+
+pub(super) async fn store_host<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    epoch: Epoch,
+    host: i64,
+) -> sqlx::Result<()> {
+    let sql = "UPDATE procession_inbox_partitions SET host_epoch = $4, host = $5
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND epoch = $4";
+    numbers::<DB>(connection, sql, key, &[int(epoch.get()), Param::Int(Some(host))]).await.map(drop)
+}
+
+/// The host of the newest claim, if that is tied to one.
+pub(super) async fn stored_host<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+) -> sqlx::Result<Option<i64>> {
+    let sql = "SELECT host FROM procession_inbox_partitions
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND host_epoch = epoch";
+    Ok(numbers::<DB>(connection, sql, key, &[]).await?.first().map(|it| it.cast_signed()))
+}
+
 /// The sum of the epochs of a log's partitions, which grows with every claim.
 pub(super) async fn epoch_sum<DB: Database>(
     connection: &mut DB::Connection,
@@ -68,17 +116,19 @@ pub(super) async fn epoch_sum<DB: Database>(
 }
 
 /// Marks records in order, and returns the offsets of the new ones, ascending. Marks nothing if `epoch` is
-/// not the newest. On PostgreSQL it first takes the advisory lock `tag`.
+/// not the newest, or on another host than `host`. On PostgreSQL it first takes the advisory lock `tag`.
 pub(super) async fn mark<DB: Database>(
     connection: &mut DB::Connection,
     key: &Key,
     epoch: Epoch,
     tag: i64,
+    host: Option<i64>,
     records: &[Entry],
 ) -> sqlx::Result<Vec<Offset>> {
-    let tag = Param::Int(Some(tag));
+    let (tag, host) = (Param::Int(Some(tag)), Param::Int(host));
     if let (Dialect::Postgres, [Entry { id, offset, digest, .. }]) = (DB::DIALECT, records) {
-        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7, $8) FROM pg_advisory_xact_lock($9)";
+        let sql =
+            concat!("SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7, $8)", on_host!());
         let params = [
             int(epoch.get()),
             Param::Bytes(Some(id)),
@@ -86,12 +136,13 @@ pub(super) async fn mark<DB: Database>(
             now(),
             Param::Int(Some(*digest)),
             tag,
+            host,
         ];
         let new = numbers::<DB>(connection, sql, key, &params).await?;
         return Ok(new.into_iter().map(Offset::new).collect());
     }
     let sql = by_dialect::<DB>(
-        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7, $8) FROM pg_advisory_xact_lock($9)",
+        concat!("SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7, $8)", on_host!()),
         "INSERT INTO procession_inbox
              (subscription, id, log_id, partition_id, applied_offset, last_offset, seen_at_ms)
          SELECT $1, unhex(value), $2, $3, $6 ->> key, $6 ->> key, $7 FROM json_each($5)
@@ -104,7 +155,7 @@ pub(super) async fn mark<DB: Database>(
         records.iter().map(|it| (it.offset.get() as i64, it.digest)).unzip();
     let (ids, offsets, digests) =
         (Param::ByteStrings(&ids), Param::Ints(&offsets), Param::Ints(&digests));
-    let params = [int(epoch.get()), ids, offsets, now(), digests, tag];
+    let params = [int(epoch.get()), ids, offsets, now(), digests, tag, host];
     let mut new = numbers::<DB>(connection, sql, key, &params).await?;
     new.sort_unstable();
     if DB::DIALECT == Dialect::Sqlite && !new.is_empty() {

@@ -1,11 +1,12 @@
 //! Reads and deletes the rows that wait to be published.
 
 use bytes::Bytes;
-use procession_core::{Error, GroupKey, Headers, Record, Timestamp};
+use procession_core::{Error, ErrorKind, GroupKey, Headers, Record, Timestamp};
 
 use super::numbers::OUTBOX_SEQUENCE_HEADER;
 use super::statement::{Table, bytes, int, int_at};
 use crate::database::{Database, Dialect, Param, by_dialect};
+use crate::server::started_us;
 
 /// The queue that `enqueue` adds to. A held key has a queue of its own, named by its hash.
 pub(super) const MAIN: &[u8] = b"";
@@ -70,20 +71,40 @@ pub(super) async fn is_empty<DB: Database>(table: &Table<DB>, queue: &[u8]) -> R
 }
 
 /// Deletes exactly these rows, whose ids are ascending. It needs no lease: any relay may delete a row for which it has a receipt.
+/// With a `server`, it fails with `Fenced` unless that is still the result of [`server`].
 pub(super) async fn delete<DB: Database>(
     table: &Table<DB>,
     queue: &[u8],
     ids: &[i64],
     enqueued_by_ms: i64,
+    server: Option<i64>,
 ) -> Result<(), Error> {
     let sql = by_dialect::<DB>(
-        "SELECT FROM procession_outbox_delete_runs($1, $2, $3, $4)",
+        concat!(
+            "SELECT procession_outbox_delete_runs($1, $2, $3, $4) WHERE $5::BIGINT IS NULL OR $5 = ",
+            started_us!()
+        ),
         "DELETE FROM procession_outbox
         WHERE outbox = $1 AND queue = $2 AND id IN (SELECT value FROM json_each($3)) AND enqueued_at_ms <= $4",
     );
     let ids = id_set::<DB>(ids);
-    let params = [bytes(queue), Param::Ints(&ids), int(enqueued_by_ms)];
-    table.any("delete from", sql, &params).await.map(drop)
+    let params = [bytes(queue), Param::Ints(&ids), int(enqueued_by_ms), Param::Int(server)];
+    if table.any("delete from", sql, &params).await? || server.is_none() {
+        return Ok(());
+    }
+    let operation = format!("delete from outbox \"{}\"", table.name());
+    Err(Error::new(ErrorKind::Fenced, operation).with_hint(
+        "the database has restarted or failed over, so the records in flight are published again",
+    ))
+}
+
+/// The start time of a PostgreSQL server.
+pub(super) async fn server<DB: Database>(table: &Table<DB>) -> Result<Option<i64>, Error> {
+    if DB::DIALECT != Dialect::Postgres {
+        return Ok(None);
+    }
+    let sql = concat!("SELECT ", started_us!(), " WHERE $1::TEXT IS NOT NULL");
+    Ok(table.query("read", sql, &[], |row| int_at::<DB>(row, 0)).await?.pop())
 }
 
 /// The form in which statements take ascending ids: on PostgreSQL, the start and the end of each run.

@@ -85,7 +85,7 @@ impl Round {
         for (index, Released { key_hash, discard, .. }) in released.iter().enumerate() {
             if let Some(id) = *discard {
                 for queue in [MAIN, key_hash] {
-                    queue::delete(table, queue, &[id], i64::MAX).await?;
+                    queue::delete(table, queue, &[id], i64::MAX, None).await?;
                 }
             }
             round.add(Some(index), queue::page(table, key_hash, shares, &[]).await?);

@@ -101,6 +101,9 @@ struct Task<'a, DB: Database> {
 /// The state of one period in which the relay has the lease.
 struct Term {
     epoch: i64,
+    /// Set if the log is in PostgreSQL too. A failover can then lose rows that were read, and records that were
+    /// published. So the term ends with this run of the server, and no row is published or deleted on another.
+    server: Option<i64>,
     publisher: Publisher,
     mover: Mover,
     /// Published rows that are not deleted yet.
@@ -167,9 +170,14 @@ impl<DB: Database> Task<'_, DB> {
         if self.log.growth() != Growth::Coordinated {
             self.log.ends(Position::Earliest).await?;
         }
-        let publisher = Publisher::new(Arc::clone(&self.log), self.table.name());
+        let (log, server) = match self.log.pinned().await? {
+            Some(pinned) => (pinned, queue::server(&self.table).await?),
+            None => (Arc::clone(&self.log), None),
+        };
+        let publisher = Publisher::new(log, self.table.name());
         let mut term = Term {
             epoch,
+            server,
             publisher,
             mover: Mover::new(self.settings.poll_interval),
             receipts: Vec::new(),
@@ -179,7 +187,7 @@ impl<DB: Database> Task<'_, DB> {
             released_upto: i64::MIN,
         };
         let result = self.publish_rounds(&mut term).await;
-        self.delete(&mut term.receipts).await?;
+        self.delete(&mut term.receipts, term.server).await?;
         if matches!(result, Ok(false)) && !self.is_stopping() {
             let hint = "the lease expired before it was renewed, so records may be repeated; \
                 if this recurs, raise `lease` or the size of the pool";
@@ -264,7 +272,7 @@ impl<DB: Database> Task<'_, DB> {
         // The read is polled first, so that the database works while this task encodes the records.
         let publish = term.publisher.publish(&round.records, round.probes_max, self);
         let (ahead, deleted, published) =
-            join3(read, self.delete(&mut term.receipts), publish).await;
+            join3(read, self.delete(&mut term.receipts, term.server), publish).await;
         deleted?;
         let is_complete = published.stored.len() == round.records.len();
         self.count_published(published.stored.len() as u64);
@@ -275,7 +283,7 @@ impl<DB: Database> Task<'_, DB> {
         if let Some(page) = ahead.filter(|_| is_complete) {
             return Ok(Some(page));
         }
-        self.delete(&mut term.receipts).await?;
+        self.delete(&mut term.receipts, term.server).await?;
         let refused = published.refused.iter().map(|(index, error)| (round.entry(*index), error));
         let damaged = round.damaged.iter().filter_map(|it| Some((it, it.record.as_ref().err()?)));
         for (entry, error) in refused.chain(damaged).collect::<Vec<_>>() {
@@ -287,6 +295,8 @@ impl<DB: Database> Task<'_, DB> {
             }
         }
         match published.failure {
+            // The next term pins the log again.
+            Some(error) if error.kind() == ErrorKind::Fenced => return Err(error),
             Some(error) if is_survivable(&error) => self.back_off(&error).await,
             Some(error) => return Err(error),
             None => {}
@@ -294,10 +304,10 @@ impl<DB: Database> Task<'_, DB> {
         Ok(None)
     }
 
-    async fn delete(&self, receipts: &mut Vec<Receipts>) -> Result<(), Error> {
+    async fn delete(&self, receipts: &mut Vec<Receipts>, server: Option<i64>) -> Result<(), Error> {
         for Receipts { queue, ids, enqueued_by_ms } in std::mem::take(receipts) {
-            let delete = || queue::delete(&self.table, &queue, &ids, enqueued_by_ms);
-            self.retry(is_survivable, delete).await?;
+            let delete = || queue::delete(&self.table, &queue, &ids, enqueued_by_ms, server);
+            self.retry(|it| is_survivable(it) && it.kind() != ErrorKind::Fenced, delete).await?;
         }
         Ok(())
     }

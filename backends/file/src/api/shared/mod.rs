@@ -231,6 +231,10 @@ impl Log for SharedLog {
         None
     }
 
+    async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
+        Ok(None)
+    }
+
     fn former_uuid(&self) -> Option<LogUuid> {
         None
     }

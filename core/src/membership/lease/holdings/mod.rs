@@ -181,7 +181,8 @@ impl Holdings {
         effects.warning = (!effects.lost.is_empty()).then(|| {
             format!(
                 "the lease of {:?} ended before it was renewed, so this member has lost its partitions and joins \
-                 again; if the process is often paused for that long, raise `lease`",
+                 again; if the process is often paused for that long, raise `lease`. A failover of the log's database \
+                 also ends leases",
                 self.member.lease
             )
         });

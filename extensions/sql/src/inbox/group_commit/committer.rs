@@ -18,6 +18,7 @@ use crate::database::{Database, Dialect};
 use crate::errors::Damage;
 use crate::inbox::backend::Backend;
 use crate::inbox::commit::{commit, ensure_open};
+use crate::inbox::history::Hosts;
 use crate::inbox::identity::Entry;
 use crate::inbox::mark::mark;
 use crate::inbox::notices::Notices;
@@ -92,7 +93,7 @@ impl<DB: Database> Committer<DB> {
         let backend = Backend { pool: self.shared.pool.clone(), tag: open.parts().1.tag };
         let (limit, begun) = (self.limit, Instant::now());
         let mut tx = SharedTransaction { turns, open: Some(open), lent: None, backend, limit };
-        let result = tx.apply(&first, &key, &self.notices).await;
+        let result = tx.apply(&first, &key, &self.notices, &self.shared.hosts).await;
         self.handle.count_group_commit(result.is_ok());
         match result {
             Ok(handled) => {
@@ -146,6 +147,7 @@ impl<DB: Database> SharedTransaction<DB> {
         first: &Turn,
         key: &Key,
         notices: &Notices,
+        hosts: &Hosts,
     ) -> Result<Vec<(u64, Checked)>, BoxError> {
         let (begun, subscription) = (Instant::now(), &key.subscription);
         // A statement can wait for a row of one key, which must not hold the others either.
@@ -153,7 +155,7 @@ impl<DB: Database> SharedTransaction<DB> {
         let counts: Vec<_> = self.turns.iter().map(|it| it.entries.len()).collect();
         let entries: Vec<_> = self.turns.iter_mut().flat_map(|it| it.entries.drain(..)).collect();
         let tx = connection(&mut self.open);
-        let marked = mark::<DB>(tx, first, key, self.backend.tag, &entries, notices);
+        let marked = mark::<DB>(tx, first, key, self.backend.tag, &entries, notices, hosts);
         let mut unhandled: HashSet<_> = step(limit, marked).await?.into_iter().collect();
         let (mut handled, mut rest) = (Vec::new(), &entries[..]);
         while handled.len() < counts.len() && begun.elapsed() < self.limit {

@@ -1,0 +1,118 @@
+//! Decides which members of a pool can renew their leases with one shared statement, a *beat*.
+//!
+//! A member's own renewal stores its state and the id of the heartbeat. While that state stays the same, a beat of that
+//! id extends its lease. A new id leaves all members behind, until each has renewed by itself again.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use procession_core::Leaseholder;
+
+/// The longest time between two beats that is not an outage, as in `procession_log_renew_with`.
+const GAP_MAX: Duration = Duration::from_secs(1);
+/// A member that was answered this recently is not asked to join a beat.
+const RECENT: Duration = Duration::from_millis(100);
+
+pub(super) struct Beats {
+    id: i64,
+    /// By their ids, the members whose rows may have `id`.
+    members: HashMap<u64, Attached>,
+}
+
+struct Attached {
+    /// What its row has. `None` if that is unknown, or if it has asked for more.
+    stored: Option<Leaseholder>,
+    lease: Duration,
+    answered_at: Instant,
+}
+
+impl Beats {
+    pub(super) fn new() -> Self {
+        Self { id: RandomState::new().hash_one(()).cast_signed(), members: HashMap::new() }
+    }
+
+    pub(super) const fn id(&self) -> i64 {
+        self.id
+    }
+
+    /// Takes a new id if a member is silent, because beats must not keep its lease.
+    pub(super) fn check(&mut self, now: Instant) {
+        if self.members.values().any(|it| now.duration_since(it.answered_at) > it.lease / 2) {
+            *self = Self::new();
+        }
+    }
+
+    /// Whether a beat can stand for this renewal.
+    pub(super) fn covers(&self, member: &Leaseholder) -> bool {
+        self.members.get(&member.id).is_some_and(|it| it.stored.as_ref() == Some(member))
+    }
+
+    /// The members that should renew now, so that the next beat covers them too.
+    pub(super) fn others(&self, now: Instant) -> impl Iterator<Item = u64> {
+        let is_due =
+            move |it: &Attached| it.stored.is_some() && now.duration_since(it.answered_at) > RECENT;
+        self.members.iter().filter(move |(_, it)| is_due(it)).map(|(id, _)| *id)
+    }
+
+    /// How old the last beat may be for the next one to count.
+    pub(super) fn gap_max(&self) -> Duration {
+        self.members.values().map(|it| it.lease / 2).fold(GAP_MAX, Duration::min)
+    }
+
+    /// Call this before a member's own renewal, which may take effect although it fails.
+    pub(super) fn attach(&mut self, member: &Leaseholder, now: Instant) {
+        let new = Attached { stored: None, lease: member.lease, answered_at: now };
+        self.members.entry(member.id).or_insert(new).stored = None;
+    }
+
+    /// With `is_settled`, later renewals of the same state can be beats.
+    pub(super) fn answered(&mut self, member: &Leaseholder, is_settled: bool, now: Instant) {
+        if let Some(attached) = self.members.get_mut(&member.id) {
+            (attached.stored, attached.answered_at) = (is_settled.then(|| member.clone()), now);
+        }
+    }
+
+    pub(super) fn left(&mut self, member: u64) {
+        self.members.remove(&member);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settled(beats: &mut Beats, id: u64, now: Instant) -> Leaseholder {
+        let mut member = Leaseholder::default();
+        (member.id, member.lease) = (id, Duration::from_secs(10));
+        beats.attach(&member, now);
+        assert!(!beats.covers(&member));
+        beats.answered(&member, true, now);
+        member
+    }
+
+    #[test]
+    fn a_beat_covers_a_member_only_while_its_state_is_the_stored_one() {
+        let (mut beats, now) = (Beats::new(), Instant::now());
+        let mut member = settled(&mut beats, 1, now);
+        assert!(beats.covers(&member));
+        assert_eq!(beats.others(now).count(), 0);
+        assert_eq!(beats.others(now + GAP_MAX).collect::<Vec<_>>(), [1]);
+        member.is_leaving = true;
+        assert!(!beats.covers(&member));
+    }
+
+    #[test]
+    fn a_silent_member_ends_the_heartbeat_and_one_that_has_left_does_not() {
+        for has_left in [true, false] {
+            let (mut beats, start) = (Beats::new(), Instant::now());
+            let (id, later) = (beats.id(), start + Duration::from_secs(6));
+            let (silent, living) = (settled(&mut beats, 1, start), settled(&mut beats, 2, later));
+            if has_left {
+                beats.left(silent.id);
+            }
+            beats.check(later);
+            assert_eq!((beats.id() == id, beats.covers(&living)), (has_left, has_left));
+        }
+    }
+}

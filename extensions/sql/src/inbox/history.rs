@@ -1,0 +1,63 @@
+//! Ties claims to one run of the server, if the log is on the inbox's server.
+//!
+//! A failover can lose the last records and the last turns. The member has read beyond both, so its next turn would
+//! apply a record that no longer exists, or overtake one whose effects are lost. Turns are therefore refused until the
+//! member has claimed the partition again, and continues from the stored progress.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use procession_core::{ClaimHistory, Epoch, Error, Key, Turn};
+
+use super::shared::Shared;
+use super::tables;
+use crate::database::{Database, Dialect};
+use crate::errors::failed;
+
+/// The value of [`tables::host`] that each partition's turns require. It is also stored, for worker processes. The
+/// consumer does not rely on that copy, because a failover can lose it too.
+#[derive(Default)]
+pub(super) struct Hosts(Mutex<HashMap<Key, i64>>);
+
+impl Hosts {
+    /// `None` if the turn may commit on any server.
+    pub(super) async fn required<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        turn: &Turn,
+        key: &Key,
+    ) -> sqlx::Result<Option<i64>> {
+        let known = self.lock().get(key).copied();
+        if known.is_none() && DB::DIALECT == Dialect::Postgres && turn.fencing_token().is_some() {
+            return tables::stored_host::<DB>(connection, key).await;
+        }
+        Ok(known)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, i64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Records on which server a claim was made, once its epoch is raised.
+pub(super) async fn tie<DB: Database>(
+    shared: &Shared<DB>,
+    history: &dyn ClaimHistory,
+    key: &Key,
+    epoch: Epoch,
+) -> Result<(), Error> {
+    if DB::DIALECT != Dialect::Postgres {
+        return Ok(());
+    }
+    let failed = |error| failed(format!("record the inbox's server for {key}"), error);
+    // The log may use the same pool, so no connection is held while it is asked.
+    let read = async { shared.writer().await?.1.run(|it| tables::host::<DB>(it)).await };
+    let host = read.await.map_err(failed)?;
+    let Some(claimed_us) = history.tie_to_server(key, host.started_us).await? else {
+        return Ok(());
+    };
+    let required = claimed_us + host.table;
+    shared.hosts.lock().insert(key.clone(), required);
+    let (_access, mut session) = shared.writer().await.map_err(failed)?;
+    session.run(|it| tables::store_host::<DB>(it, key, epoch, required)).await.map_err(failed)
+}
