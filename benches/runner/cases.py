@@ -34,6 +34,7 @@ HEADINGS = {
     "rss_mb": "Peak RSS, MiB",
     "read_past_ms": "Reading past it, ms",
     "statements_per_s": "Statements/s",
+    "wal_mb_per_day": "WAL, MB a day",
     "server_cpu_ms_per_s": "Server CPU, ms/s",
     "takeover_ms": "Takeover, ms",
     **{
@@ -281,12 +282,13 @@ POSTGRES = [
         "latency", 3, ("100/s:pace=100", "1,000/s:pace=1000"),
     ),
     PostgresCase(
-        "postgres-idle", "Idle", "postgres-members", ("statements_per_s", "server_cpu_ms_per_s"), "idle", 10, (OURS,)
+        "postgres-idle", "Idle", "postgres-members", ("statements_per_s", "server_cpu_ms_per_s", "wal_mb_per_day"),
+        "idle", 10, (OURS, "100-logs:logs=100"),
     ),
     PostgresCase("postgres-takeover", "One of two is killed", "postgres-members", ("takeover_ms",), "takeover", 1, (OURS,)),
     PostgresCase(
-        "postgres-snapshot", "A snapshot that is open for ten minutes", "postgres-snapshot", (*RATE, *SIZES),
-        "snapshot", 3, tuple(f"{name}:{LARGE_BATCHES},steady_s=600" for name in ("no-snapshot", "snapshot-held")),
+        "postgres-snapshot", "A snapshot that is open for 30 minutes", "postgres-snapshot", (*RATE, *SIZES),
+        "snapshot", 3, tuple(f"{name}:{LARGE_BATCHES},steady_s=1800" for name in ("no-snapshot", "snapshot-held")),
     ),
 ]
 

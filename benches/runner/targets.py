@@ -131,6 +131,8 @@ TARGETS = [
         for path, goal, case, contender, key in (
             ("from a commit to its turn", 25_000, "latency", "1,000/s", "p99_us"),
             ("an idle member", 10, "idle", OURS, "statements_per_s"),
+            ("100 idle logs", 20, "idle", "100-logs", "server_cpu_ms_per_s"),
+            ("100 idle logs", 100, "idle", "100-logs", "wal_mb_per_day"),
             ("a lease of 10 s", 11_000, "takeover", OURS, "takeover_ms"),
         )
     ),

@@ -29,13 +29,15 @@ pub(crate) struct Settings {
     pub(crate) work: usize,
     /// The seconds of steady traffic before the measurement of `snapshot`.
     pub(crate) steady_s: usize,
+    /// The logs of `idle`, each with a subscription.
+    pub(crate) logs: usize,
 }
 
 impl Settings {
     /// Parses `NAME` or `NAME:SETTING=NUMBER,…`.
     pub(crate) fn parse(text: &str, duration: Duration) -> Result<Self> {
         let (name, pairs) = text.split_once(':').unwrap_or((text, ""));
-        let mut it = Self { name: name.to_owned(), duration, ..Self::default() };
+        let mut it = Self { name: name.to_owned(), duration, logs: 1, ..Self::default() };
         (it.senders, it.batch, it.backlog, it.readers, it.read) = (8, 1, 20_000, 1, 1000);
         for pair in pairs.split_terminator(',') {
             let (key, value) = pair.split_once('=').context("a setting is NAME=NUMBER")?;
@@ -49,6 +51,7 @@ impl Settings {
                 "read" => &mut it.read,
                 "vacuum_ms" => &mut it.vacuum_ms,
                 "work" => &mut it.work,
+                "logs" => &mut it.logs,
                 "steady_s" => &mut it.steady_s,
                 _ => bail!("there is no setting {key}; see benches/postgres/src/settings.rs"),
             } = value.parse().with_context(|| format!("{key} must be a number"))?;

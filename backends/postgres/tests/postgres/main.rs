@@ -8,6 +8,8 @@ mod conformance;
 mod consuming;
 mod faults;
 mod features;
+mod histories;
+mod idle;
 mod interruptions;
 mod members;
 mod migrating;

@@ -197,6 +197,7 @@ async fn default_privileges_give_no_access_to_a_new_installation() {
         execute(&db.pool, &grant).await;
     }
     migrate(&db.pool).await.unwrap();
+    procession_sql::migrate(&db.pool).await.unwrap();
     let usable = "SELECT proname::TEXT FROM pg_proc WHERE prosecdef AND has_function_privilege($1, oid, 'EXECUTE')
         UNION ALL SELECT relname || ' ' || it FROM pg_class, unnest('{SELECT, INSERT, UPDATE, DELETE}'::TEXT[]) it
         WHERE relname ~ '^procession' AND has_table_privilege($1, oid, it)";
@@ -210,6 +211,7 @@ async fn default_privileges_give_no_access_to_a_new_installation() {
 async fn every_table_is_plain_has_a_key_and_is_not_truncated_by_vacuum() {
     let db = database().await;
     migrate(&db.pool).await.unwrap();
+    procession_sql::migrate(&db.pool).await.unwrap();
     let others = "SELECT t.relname::TEXT FROM pg_class t JOIN pg_class part ON part.oid IN (t.oid, t.reltoastrelid)
         WHERE t.relname ~ '^procession' AND t.relkind IN ('r', 'p') AND (
             t.relkind = 'r' AND 'vacuum_truncate=false' = ANY (part.reloptions)

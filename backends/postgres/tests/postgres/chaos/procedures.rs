@@ -1,7 +1,7 @@
 //! The deployment procedures of the guide, under traffic. Each test runs the guide's own commands.
 //!
-//! `PROCESSION_POSTGRES_NEW_BIN` is the folder of the version to upgrade to, and `PROCESSION_DUMP_SECONDS` the length of
-//! a slow dump.
+//! `PROCESSION_POSTGRES_NEW_BIN` is the folder of the version to upgrade to, `PROCESSION_DUMP_SECONDS` the length of
+//! a slow dump, and `PROCESSION_FAILOVERS` the number of asynchronous failovers.
 
 use procession_core::Log;
 use procession_postgres::PostgresLog;
@@ -136,6 +136,32 @@ async fn running_processes_continue_after_a_synchronous_failover() {
     assert!(number(&PgPool::connect(&standby).await.unwrap(), SENT).await >= acknowledged);
     proxy.point_at(&standby);
     run.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn an_asynchronous_failover_applies_exactly_the_records_that_survive_it() {
+    let [_, promote] = guide("Failover and restore");
+    let failovers = std::env::var("PROCESSION_FAILOVERS").map_or(1, |it| it.parse().unwrap());
+    for _ in 0..failovers {
+        let server = Server::start();
+        let (proxy, url) = (Proxy::start(&server.url).await, server.replicate());
+        let (mut run, standby) =
+            (Run::start(&proxy.url).await, PgPool::connect(&url).await.unwrap());
+        run.advance(30).await;
+        execute(&standby, "ALTER SYSTEM SET primary_conninfo = ''").await;
+        execute(&standby, "SELECT pg_reload_conf()").await;
+        let receivers = "SELECT count(*) FROM pg_stat_wal_receiver";
+        eventually("replication stops", async || number(&standby, receivers).await == 0).await;
+        run.advance(30).await;
+        let acknowledged = number(&run.pool, SENT).await;
+        server.run(&format!("STANDBY={url}; {promote}"));
+        assert!(number(&standby, SENT).await < acknowledged, "the failover has lost nothing");
+        // The address moves at once, so that no lease ends first.
+        proxy.point_at(&url);
+        server.run("pg_ctl -D data -m immediate stop");
+        run.finish().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
