@@ -218,7 +218,8 @@ pub mod kafka {
 #[cfg(feature = "postgres")]
 pub mod postgres {
     pub use procession_postgres::{
-        Migration, PostgresLog, PostgresOptions, PostgresStore, migrate, migrations,
+        Holds, Migration, PostgresLog, PostgresOptions, PostgresStore, RetentionHold, VacuumHold,
+        migrate, migrations,
     };
 }
 

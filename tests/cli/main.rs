@@ -8,6 +8,7 @@ mod beside;
 mod cat;
 mod commands;
 mod consume;
+mod holds;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod letters;

@@ -19,6 +19,7 @@ use crate::errors::system;
 use crate::requests::mailbox::{Mailbox, Reply};
 use crate::requests::maintenance::{Job, MaintenanceQueue, RetentionResult, Work};
 use crate::requests::progress::ProgressRequest;
+use crate::retention::monitor::PinMonitor;
 use crate::retention::report::Trimmed;
 use crate::segment::file::Segment;
 use crate::segment::folder::Reuse;
@@ -46,6 +47,7 @@ pub(crate) struct MaintenanceWorker {
     /// When retention must run again, as wall time in ms.
     due: Option<i64>,
     expired: VecDeque<Arc<str>>,
+    pins: PinMonitor,
     /// Advanced while there is no other job.
     update: Option<Update>,
     /// Whether the last attempt to create the spare failed; only the first failure is logged.
@@ -61,6 +63,7 @@ impl MaintenanceWorker {
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
+            pins: PinMonitor::new(stream.info.name.as_str().into()),
             stream,
             appender,
             jobs,
@@ -151,7 +154,8 @@ impl MaintenanceWorker {
     }
 
     fn remove_segments(&mut self, result: RetentionResult) -> Result<Trimmed, Error> {
-        let (decision, expired) = result?;
+        let (mut decision, expired) = result?;
+        self.pins.report(&mut decision, self.clock.wall().as_millis());
         self.due = decision.due;
         let log = &self.stream.info.name;
         for subscription in &expired {

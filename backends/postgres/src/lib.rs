@@ -2,6 +2,7 @@
 
 mod api;
 mod db;
+mod holds;
 mod log;
 mod log_impl;
 mod members;
@@ -13,6 +14,7 @@ mod transactions;
 mod url;
 
 pub use api::PostgresLog;
+pub use holds::{Holds, RetentionHold, VacuumHold};
 pub use options::PostgresOptions;
 pub use schema::{Migration, migrate, migrations};
 pub use store::PostgresStore;

@@ -38,6 +38,7 @@ enum Command {
     Explain(commands::explain::Args),
     Seek(commands::seek::Args),
     Skip(commands::skip::Args),
+    RemoveSubscription(commands::remove_subscription::Args),
     Admin(commands::admin::Args),
     Resize(commands::resize::Args),
     Verify(commands::verify::Args),
@@ -64,6 +65,9 @@ impl Cli {
             Command::Explain(args) => commands::explain::run(args, out).await,
             Command::Seek(args) => commands::seek::run(args, out).await,
             Command::Skip(args) => commands::skip::run(args, out).await,
+            Command::RemoveSubscription(args) => {
+                commands::remove_subscription::run(args, out).await
+            }
             Command::Admin(args) => commands::admin::run(args, out),
             Command::Resize(args) => commands::resize::run(args, out).await,
             Command::Verify(args) => commands::verify::run(&args, out),

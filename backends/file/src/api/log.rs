@@ -111,7 +111,7 @@ use crate::worker::join_others;
 /// | Level | Events |
 /// |---|---|
 /// | `ERROR` | A write or sync failed and the log must be reopened; a read-only log stopped following |
-/// | `WARN` | Skipped damage or segments; progress ahead of the log; an expired subscription; unfinished records removed; a full or too small volume; a socket that cannot be bound; a disconnected client; failures of retention, indexes, the spare or the checkpoint |
+/// | `WARN` | Skipped damage or segments; progress ahead of the log; an expired subscription, or one that pins segments and has no members; unfinished records removed; a full or too small volume; a socket that cannot be bound; a disconnected client; failures of retention, indexes, the spare or the checkpoint |
 /// | `INFO` | Recovery after an unclean shutdown; a resize; a read that crosses removed offsets |
 #[derive(Clone)]
 pub struct FileLog(Backend);

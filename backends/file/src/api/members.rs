@@ -13,7 +13,7 @@ use crate::socket::names::MemberList;
 use crate::socket::protocol::Request;
 
 /// How long the primary gets to answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A consumer of a [shared](crate::OpenOptions::shared) log, returned by [`FileLog::members`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ pub(crate) mod log;
 pub(crate) mod members;
 pub(crate) mod options;
 pub(crate) mod parts;
+mod pins;
 mod remote;
 #[cfg(unix)]
 mod shared;

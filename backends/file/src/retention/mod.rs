@@ -1,6 +1,7 @@
-//! Decides which segments to delete. Nothing here does I/O.
+//! Decides which segments to delete, and reports what pins the others. Nothing here uses the disk.
 
 #[cfg(unix)]
 mod line;
+pub(crate) mod monitor;
 pub(crate) mod policy;
 pub(crate) mod report;

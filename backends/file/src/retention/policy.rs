@@ -13,6 +13,7 @@
 //! prevent that, which leaves a gap in the offsets. While a subscription has cursors, the records
 //! that its next claim checks stay too.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,6 +173,8 @@ pub(crate) struct Decision {
     /// The lowest offsets that are left.
     pub(crate) earliest: Vec<u64>,
     pub(crate) pins: Vec<Pin>,
+    /// The subscriptions without members, with their last claim or commit.
+    pub(crate) stopped: BTreeMap<Arc<str>, i64>,
     /// Subscriptions that lose unfinished records, with one of them.
     pub(crate) overtaken: Vec<(Arc<str>, Partition, Offset)>,
     /// When the decision may change with time alone, as wall time in ms.
@@ -221,6 +224,9 @@ pub(crate) fn decide(
         {
             decision.overtaken.push((Arc::clone(&subscription.name), partition, offset));
         }
+        if !subscription.live {
+            decision.stopped.insert(Arc::clone(&subscription.name), subscription.moved);
+        }
         let after = if subscription.live { rules.refresh_after() } else { rules.expire_after() };
         decision.wake_at(after.map(|after| subscription.moved.saturating_add(after.max(1))));
     }
@@ -228,7 +234,7 @@ pub(crate) fn decide(
 }
 
 impl Decision {
-    fn wake_at(&mut self, at: Option<i64>) {
+    pub(super) fn wake_at(&mut self, at: Option<i64>) {
         self.due = match (self.due, at) {
             (Some(due), Some(at)) => Some(due.min(at)),
             (due, at) => due.or(at),

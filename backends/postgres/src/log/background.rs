@@ -47,6 +47,7 @@ async fn run_until(guard: Guard, stopped: oneshot::Receiver<()>) {
         guard.0.until_interest().await;
         watch(&guard.0).await;
     };
+    let stopped = select(stopped, Box::pin(crate::holds::monitor(&guard.0)));
     select(select(pin!(watch), pin!(maintain(&guard.0))), stopped).await;
 }
 

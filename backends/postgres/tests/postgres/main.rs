@@ -8,6 +8,7 @@ mod conformance;
 mod consuming;
 mod faults;
 mod features;
+mod holds;
 mod interruptions;
 mod members;
 mod migrating;

@@ -4,16 +4,18 @@ use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, P
 use serde::Serialize;
 
 use super::deleted::Deleted;
+use super::holds::{RetentionHold, VacuumHold};
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::LogArgs;
+use crate::location::{Location, LogArgs};
 use crate::output::table::{Side, Table};
 use crate::output::{Output, json, names, phrases};
 
 /// Show each partition's offsets, and each subscription's committed offset, lag and isolated keys
 ///
 /// Works while the application runs. Lag is the number of offsets that the committed progress does not cover.
+/// Also shows the subscriptions that hold back retention, and on PostgreSQL an old snapshot that holds back vacuum.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession status data/orders
@@ -53,6 +55,12 @@ struct Row<'a> {
     /// The owner of the partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<Member>,
+    /// Of the whole subscription, so it is the same in each of its rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retention_hold: Option<&'a RetentionHold>,
+    /// The same in every row.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    vacuum_hold: Option<&'a VacuumHold>,
 }
 
 #[derive(Debug, Serialize)]
@@ -86,7 +94,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     };
     let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
     let (no_progress, mut texts) = (Progress::default(), Vec::new());
+    let holds = subscriptions.holds().await;
     for (subscription, progress) in all {
+        let retention_hold = subscription.and_then(|name| holds.retention.get(name));
         let mut rows = Vec::new();
         let members = match subscription {
             Some(name) => subscriptions.members(name).await,
@@ -125,13 +135,18 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 },
                 is_overflowed: opaque == Some(Opaque::Overflow),
                 member: Member::owner(&members, partition),
+                retention_hold,
+                vacuum_hold: holds.vacuum.as_ref(),
             });
         }
         texts.push(if out.is_json() {
             rows.iter().map(json::line).collect()
         } else {
-            text(subscription, &members, &rows)
+            text(&args.log.location, subscription, &members, &rows)
         });
+    }
+    if let Some(hold) = holds.vacuum.filter(|_| !out.is_json()) {
+        texts.push(format!("{}\n", hold.advice));
     }
     out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
 }
@@ -157,7 +172,12 @@ async fn describe(
     })
 }
 
-fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> String {
+fn text(
+    log: &Location,
+    subscription: Option<&str>,
+    members: &[Member],
+    rows: &[Row<'_>],
+) -> String {
     let heads = ["PARTITION", "EARLIEST", "END", "COMMITTED", "LAG"];
     let [a, b, c, d, e] = heads.map(|head| (head, Side::Right));
     let mut table = Table::new([a, b, c, d, e, ("", Side::Left)]);
@@ -199,6 +219,9 @@ fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> Str
         ),
         None => "no subscription has committed progress".to_owned(),
     };
+    let hold = subscription.zip(rows.first().and_then(|row| row.retention_hold));
+    let hold = hold
+        .map_or_else(String::new, |(name, it)| it.advice(log, name, !members.is_empty()) + "\n");
     let members: Vec<_> = members.iter().map(|member| format!("member: {member}\n")).collect();
-    format!("{title}\n{}{}", members.concat(), table.print(None))
+    format!("{title}\n{hold}{}{}", members.concat(), table.print(None))
 }

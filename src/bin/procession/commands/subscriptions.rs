@@ -7,6 +7,7 @@ use std::sync::Arc;
 use procession::{Error, Log, OffsetStore, SubscriptionOffsets};
 use serde::Serialize;
 
+use super::holds::Holds;
 use crate::error::CliError;
 use crate::location::{IfMissing, LogArgs, Readable};
 use crate::output::note;
@@ -140,6 +141,14 @@ impl Subscriptions {
             }
         };
         members.inspect_err(|e| note(&format!("members are not shown: {e}"))).unwrap_or_default()
+    }
+
+    /// If they cannot be found, that is noted and there are none.
+    pub(super) async fn holds(&self) -> Holds {
+        let holds = Holds::find(&self.readable).await;
+        holds
+            .inspect_err(|e| note(&format!("what holds back retention is not shown: {e}")))
+            .unwrap_or_default()
     }
 
     pub(super) fn offsets(&self, name: &str) -> SubscriptionOffsets {

@@ -49,6 +49,12 @@ pub(super) fn handshake(
     }
 }
 
+/// Asks the primary for its settings. Blocks for at most `timeout`.
+pub(crate) fn welcome(folder: &Path, timeout: Duration) -> Result<Welcome, Error> {
+    let wakeup = Wakeup::new().map_err(|e| system(OPERATION, folder, e))?;
+    handshake(folder, timeout, &wakeup).map(|(_, welcome, _)| welcome)
+}
+
 /// Sends one request on a connection of its own. Blocks for at most twice `timeout`.
 pub(crate) fn ask<T>(
     folder: &Path,

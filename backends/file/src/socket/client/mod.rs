@@ -26,7 +26,7 @@ mod store;
 
 pub(crate) use self::connection::Connection;
 pub(crate) use self::driver::start;
-pub(crate) use self::handshake::ask;
+pub(crate) use self::handshake::{ask, welcome};
 pub(crate) use self::link::{Hooks, Linker};
 pub(crate) use self::membership::SharedMembership;
 pub(crate) use self::store::forward;
