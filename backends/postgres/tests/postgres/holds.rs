@@ -111,3 +111,27 @@ async fn a_prepared_transaction_is_named() {
     let hold = vacuum_hold(&log).await;
     assert_eq!((&*hold.kind, &*hold.name), ("prepared", "xa-7"));
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_feedback_of_a_standby_and_its_slot_are_named() {
+    let server = Server::start();
+    let pool = PgPool::connect(&server.url).await.unwrap();
+    let log = PostgresLog::open(&pool, "orders").await.unwrap();
+    let standby = PgPool::connect(&server.replicate()).await.unwrap();
+    let set = async |setting: &str| {
+        execute(&standby, &format!("ALTER SYSTEM SET {setting}")).await;
+        execute(&standby, "SELECT pg_reload_conf()").await;
+    };
+    let is_held_by =
+        async |kind| log.holds().await.unwrap().vacuum.is_some_and(|it| it.kind == kind);
+    let mut snapshot = standby.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await.unwrap();
+    sqlx::query("SELECT 1").execute(&mut *snapshot).await.unwrap();
+    set("hot_standby_feedback = on").await;
+    burn_ids(&pool).await;
+    eventually("the standby is named", async || is_held_by("standby").await).await;
+    execute(&pool, "SELECT pg_create_physical_replication_slot('reports')").await;
+    set("primary_slot_name = reports").await;
+    eventually("the slot is named", async || is_held_by("slot").await).await;
+    assert_eq!(vacuum_hold(&log).await.name, "reports");
+}

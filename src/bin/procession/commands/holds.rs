@@ -23,6 +23,7 @@ pub(super) struct RetentionHold {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has one"))]
 pub(super) struct VacuumHold {
     kind: String,
     name: String,
