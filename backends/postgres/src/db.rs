@@ -298,6 +298,10 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
         Some("42704") => Some(ErrorKind::NotFound),
         // The caller's claims or its term will end, after which it writes again.
         Some(LOST_HISTORY) => Some(ErrorKind::Unavailable),
+        // A restore has dropped a table during the statement. The next attempt finds its successor, or reports that.
+        Some("XX000") if database.is_some_and(|it| is_dropped(it.message())) => {
+            Some(ErrorKind::Unavailable)
+        }
         Some("54000") => Some(ErrorKind::TooLarge),
         Some("22004" | "22023") => Some(ErrorKind::Config),
         Some("23514") if database.and_then(|it| it.constraint()) == Some(LAST_EPOCH) => {
@@ -329,6 +333,12 @@ fn dispatcher() -> mpsc::UnboundedSender<BoxFuture<'static, ()>> {
     let (tasks, queue) = mpsc::unbounded::<BoxFuture<'static, ()>>();
     drop(spawn(queue.for_each(|task| async { drop(spawn(task)) })));
     tasks
+}
+
+/// The server does not translate these messages.
+fn is_dropped(message: &str) -> bool {
+    message.starts_with("could not open relation with OID")
+        || message.starts_with("cache lookup failed")
 }
 
 fn has_code(error: &sqlx::Error, code: &str) -> bool {

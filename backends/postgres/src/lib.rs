@@ -3,6 +3,7 @@
 mod api;
 mod db;
 mod history;
+mod holds;
 mod log;
 mod log_impl;
 mod members;
@@ -14,6 +15,7 @@ mod transactions;
 mod url;
 
 pub use api::PostgresLog;
+pub use holds::{Holds, RetentionHold, VacuumHold};
 pub use options::PostgresOptions;
 pub use schema::{Migration, migrate, migrations};
 pub use store::PostgresStore;

@@ -39,15 +39,16 @@ pub(super) async fn watch(log: &Arc<Shared>) {
 /// Ends when the pool is closed, or no log is left.
 async fn run(pool: Db, mut added: mpsc::UnboundedReceiver<Weak<Shared>>) {
     // Handlers can use all connections of the application's pool.
-    let (db, mut watched, mut changed_at) = (pool.dedicated(), Vec::new(), Instant::now());
+    let (db, mut watched, mut changed_at) = (pool.dedicated(), Vec::new(), None);
     while !added.is_closed() && !pool.is_closed() {
         let new = std::iter::from_fn(|| added.try_recv().ok());
         watched.extend(new.map(|log| Watched { log, failing: None }));
         watched.retain(|it| it.log.strong_count() > 0);
         if step(&db, &mut watched).await {
-            changed_at = Instant::now();
+            changed_at = Some(Instant::now());
         }
-        sleep((changed_at.elapsed() / 100).clamp(PAUSE[0], PAUSE[1])).await;
+        let idle = changed_at.map_or(Duration::MAX, |at| at.elapsed());
+        sleep((idle / 100).clamp(PAUSE[0], PAUSE[1])).await;
     }
 }
 

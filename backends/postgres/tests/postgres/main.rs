@@ -9,6 +9,7 @@ mod consuming;
 mod faults;
 mod features;
 mod histories;
+mod holds;
 mod idle;
 mod interruptions;
 mod members;

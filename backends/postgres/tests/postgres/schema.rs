@@ -147,10 +147,12 @@ async fn a_consumer_reconnects_with_the_new_credentials_of_its_pool() {
         SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}_old'"
     );
     execute(&db.pool, &sql).await;
-    let renewal =
-        async || number(&db.pool, "SELECT max(sequence) FROM procession_log_members").await;
-    let before = renewal().await;
-    eventually("it renews", async || consumer.is_finished() || renewal().await > before + 1).await;
+    let renewed = "SELECT max(renewed_ms) FROM procession_log_leases('{billing}')";
+    for _ in 0..2 {
+        let before = number(&db.pool, renewed).await;
+        let has_renewed = async || number(&db.pool, renewed).await > before;
+        eventually("it renews", async || consumer.is_finished() || has_renewed().await).await;
+    }
     assert!(!consumer.is_finished(), "{:?}", consumer.await);
 }
 

@@ -31,14 +31,20 @@ BEGIN
     -- Default privileges have given other roles access to the tables. A new installation takes that back. An existing one
     -- may depend on it.
     FOR given IN
-        SELECT DISTINCT c.oid::regclass AS target, coalesce(nullif(held.grantee, 0)::regrole::text, 'PUBLIC') AS role
-        FROM pg_class c, aclexplode(relacl) held, pg_default_acl, aclexplode(defaclacl) usual
-        WHERE c.oid = ANY (tables::oid[]) AND defaclrole = relowner AND defaclnamespace IN (0, relnamespace)
-            AND defaclobjtype = 'r' AND held.grantee <> relowner
-            AND (held.grantee, held.privilege_type) = (usual.grantee, usual.privilege_type)
+        SELECT DISTINCT name, coalesce(nullif(held.grantee, 0)::regrole::text, 'PUBLIC') AS role
+        FROM (
+            SELECT 'TABLE ' || oid::regclass, relowner, relacl FROM pg_class WHERE oid = ANY (tables::oid[])
+            UNION ALL
+            SELECT 'SEQUENCE ' || s.oid::regclass, relowner, relacl FROM pg_depend JOIN pg_class s ON s.oid = objid
+            WHERE classid = 'pg_class'::regclass AND refobjid = ANY (tables::oid[]) AND relkind = 'S'
+            UNION ALL
+            SELECT 'FUNCTION ' || oid::regprocedure, proowner, proacl FROM pg_proc WHERE oid = 'procession_check_sequence'::regproc
+        ) objects (name, owner, acl), aclexplode(acl) held, pg_default_acl, aclexplode(defaclacl) usual
+        WHERE defaclrole = owner AND defaclnamespace IN (0, quote_ident(current_schema())::regnamespace)
+            AND held.grantee <> owner AND (held.grantee, held.privilege_type) = (usual.grantee, usual.privilege_type)
     LOOP
         IF is_new THEN
-            EXECUTE format('REVOKE ALL ON %s FROM %s', given.target, given.role);
+            EXECUTE format('REVOKE ALL ON %s FROM %s', given.name, given.role);
         ELSE
             roles := array_remove(roles, given.role) || given.role;
         END IF;

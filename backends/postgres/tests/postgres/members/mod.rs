@@ -111,13 +111,12 @@ fn assert_once(members: &[Member], count: u32) {
 
 /// Waits until every member has renewed its lease so many more times. Returns how long that took.
 async fn renewals(pool: &PgPool, count: i64) -> Duration {
-    let sequence = async |aggregate: &str| {
-        let sql =
-            format!("SELECT {aggregate}(sequence) FROM procession_log_members WHERE lease_ms > 0");
-        number(pool, &sql).await
-    };
-    let (started, before) = (Instant::now(), sequence("max").await);
-    eventually("more renewals", async || sequence("min").await >= before + count).await;
+    let renewed = "SELECT min(renewed_ms) FROM procession_log_leases('{s}') WHERE lease_ms > 0";
+    let started = Instant::now();
+    for _ in 0..count {
+        let before = number(pool, renewed).await;
+        eventually("another renewal", async || number(pool, renewed).await > before).await;
+    }
     started.elapsed()
 }
 
