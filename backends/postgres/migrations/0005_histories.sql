@@ -30,11 +30,13 @@ CREATE FUNCTION procession_log_started() RETURNS BIGINT LANGUAGE sql STABLE AS $
     SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::BIGINT
 $$;
 
--- The present history, for a later call of procession_log_expect.
-CREATE FUNCTION procession_log_here() RETURNS TABLE (origin TEXT, started_us BIGINT)
+-- The present history, for a later call of procession_log_expect. It returns no set, because the planner would expect a
+-- million rows from a join with another, and compile the statement for each call.
+CREATE FUNCTION procession_log_here(OUT origin TEXT, OUT started_us BIGINT)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
 BEGIN
-    RETURN QUERY SELECT procession_log_origin(), procession_log_started();
+    origin := procession_log_origin();
+    started_us := procession_log_started();
 END
 $$;
 

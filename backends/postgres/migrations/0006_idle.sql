@@ -77,7 +77,8 @@ CREATE FUNCTION procession_log_renew_with(
     p_subscription BYTEA, p_id BIGINT, p_author BIGINT, p_sequence BIGINT, p_lease_ms BIGINT, p_name BYTEA,
     p_process BIGINT, p_is_leaving BOOLEAN, p_logs UUID[], p_counts INT[],
     p_logs_of UUID[], p_partitions INT[], p_wanted BOOLEAN[], p_heartbeat BIGINT)
-RETURNS SETOF procession_log_leaseholder LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off AS $$
+RETURNS SETOF procession_log_leaseholder LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     v_origin TEXT := procession_log_origin();
     v_this BYTEA[] := ARRAY[p_subscription];
@@ -122,6 +123,9 @@ BEGIN
         ON CONFLICT DO NOTHING;
     END IF;
 
+    -- This counts as a beat too. Otherwise the renewals of many members would make every next beat late.
+    UPDATE procession_log_heartbeats SET renewed_ms = v_now
+    WHERE id = p_heartbeat AND origin = v_origin AND renewed_ms BETWEEN v_now - least(p_lease_ms / 2, 1000) AND v_now - 50;
     INSERT INTO procession_log_heartbeats SELECT p_heartbeat, v_now, v_origin WHERE p_heartbeat IS NOT NULL
     ON CONFLICT DO NOTHING;
     IF FOUND THEN
