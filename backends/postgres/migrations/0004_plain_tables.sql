@@ -101,7 +101,7 @@ DO $$
 DECLARE
     v_previous TEXT := current_setting('lock_timeout');
     v_until BIGINT := procession_log_now() + 90000;
-    v_tables OID[] := '{procession_log_ticks, procession_log_segments, procession_log_staged}'::REGCLASS[];
+    v_tables OID[] := '{procession_log_ticks, procession_log_segments, procession_log_staged, procession_log_members}'::REGCLASS[];
     v_users TEXT[];
     v_wait_ms INT := 400;
 BEGIN
@@ -117,7 +117,7 @@ BEGIN
         IF v_users IS NULL THEN
             BEGIN
                 PERFORM set_config('lock_timeout', v_wait_ms::TEXT, true);
-                LOCK TABLE procession_log_ticks, procession_log_segments, procession_log_staged;
+                LOCK TABLE procession_log_ticks, procession_log_segments, procession_log_staged, procession_log_members;
                 PERFORM set_config('lock_timeout', v_previous, true);
                 RETURN;
             EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
@@ -127,7 +127,7 @@ BEGIN
         PERFORM pg_sleep(0.1);
     END LOOP;
     RAISE lock_not_available USING MESSAGE =
-        'cannot lock procession_log_staged, because a long transaction or a backup uses it; migrate again when that has ended';
+        'cannot lock the tables procession_log*, because a long transaction or a backup uses one; migrate again when that has ended';
 END
 $$;
 
@@ -144,6 +144,9 @@ ALTER TABLE procession_log_ticks ADD server TIMESTAMPTZ, ADD bytes BIGINT NOT NU
 -- A segment is a range of offsets that retention removes in one step. Only those from before this migration have a table.
 ALTER TABLE procession_log_segments ADD has_table BOOLEAN NOT NULL DEFAULT true, ADD bytes_before BIGINT NOT NULL DEFAULT 0;
 ALTER TABLE procession_log_segments ALTER has_table SET DEFAULT false;
+
+-- For migration 6. It is added here, so that senders do not wait while a second lock is awaited.
+ALTER TABLE procession_log_members ADD heartbeat BIGINT;
 
 -- The offsets that retention has removed, and whose rows are not deleted yet.
 CREATE TABLE procession_log_removals (

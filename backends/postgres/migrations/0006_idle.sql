@@ -13,26 +13,6 @@ FROM pg_class WHERE oid = 'procession_logs'::regclass;
 CREATE TABLE procession_log_heartbeats (id BIGINT PRIMARY KEY, renewed_ms BIGINT NOT NULL, origin TEXT NOT NULL)
 WITH (fillfactor = 50);
 
--- Renewals wait while this waits for its lock, so it lets them pass in between.
-DO $$
-DECLARE
-    v_previous TEXT := current_setting('lock_timeout');
-BEGIN
-    SET LOCAL lock_timeout = '400ms';
-    FOR attempt IN 1..80 LOOP
-        BEGIN
-            ALTER TABLE procession_log_members ADD heartbeat BIGINT;
-            PERFORM set_config('lock_timeout', v_previous, true);
-            RETURN;
-        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-            PERFORM pg_sleep(0.6);
-        END;
-    END LOOP;
-    RAISE lock_not_available USING MESSAGE =
-        'cannot lock procession_log_members, because a long transaction or a backup uses it; migrate again when that has ended';
-END
-$$;
-
 -- The members of some subscriptions, each with the time at which it or its heartbeat last renewed its lease.
 CREATE FUNCTION procession_log_leases(p_subscriptions BYTEA[]) RETURNS SETOF procession_log_members LANGUAGE sql STABLE AS $$
     SELECT subscription, m.id, sequence, greatest(m.renewed_ms, h.renewed_ms), lease_ms, m.origin, name, process, is_leaving,
@@ -123,7 +103,8 @@ BEGIN
         ON CONFLICT DO NOTHING;
     END IF;
 
-    -- This counts as a beat too. Otherwise the renewals of many members would make every next beat late.
+    -- This counts as a beat too. Otherwise the renewals of many members would make every next beat late. One write
+    -- in 50 ms is enough.
     UPDATE procession_log_heartbeats SET renewed_ms = v_now
     WHERE id = p_heartbeat AND origin = v_origin AND renewed_ms BETWEEN v_now - least(p_lease_ms / 2, 1000) AND v_now - 50;
     INSERT INTO procession_log_heartbeats SELECT p_heartbeat, v_now, v_origin WHERE p_heartbeat IS NOT NULL
@@ -207,14 +188,29 @@ BEGIN
 END
 $$;
 
+-- Like procession_log_poll, but it only returns the state while another session has the log's lock. One connection
+-- serves all logs of a pool, so it must not wait for one of them.
+CREATE FUNCTION procession_log_try_poll(p_log INT, p_seen BIGINT)
+RETURNS TABLE (tick BIGINT, routing INT, partitions INT, ends BIGINT[], is_paging BOOLEAN, is_complete BOOLEAN)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    IF pg_try_advisory_xact_lock('procession_logs'::regclass::oid::INT, p_log) THEN
+        RETURN QUERY SELECT * FROM procession_log_poll(p_log, p_seen);
+    ELSE
+        RETURN QUERY SELECT t.tick, t.routing, t.partitions, t.ends, t.page_id IS NOT NULL, false FROM procession_log_state(p_log) t;
+    END IF;
+END
+$$;
+
 -- The positions in `p_logs` of those for which procession_log_maintain may have something to do. The first also stands
 -- for the work that all logs share.
 CREATE FUNCTION procession_log_due(p_logs INT[]) RETURNS SETOF INT
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
     RETURN QUERY
-    SELECT n::INT FROM unnest(p_logs) WITH ORDINALITY u (id, n) JOIN procession_logs l USING (id)
-    WHERE n = 1 OR EXISTS (SELECT FROM procession_log_removals WHERE log = l.id)
+    SELECT n::INT FROM (
+        SELECT *, min(n) OVER () AS first FROM unnest(p_logs) WITH ORDINALITY u (id, n) JOIN procession_logs USING (id)) l
+    WHERE n = first OR EXISTS (SELECT FROM procession_log_removals WHERE log = l.id)
         OR CASE WHEN num_nonnulls(retain_ms, retain_bytes) > 0 THEN (
             -- The newest segment is old enough to be closed, or the second oldest shows that the oldest has expired.
             SELECT EXISTS (SELECT FROM procession_log_segments WHERE log = l.id AND segment = t.segment
@@ -225,7 +221,7 @@ BEGIN
 END
 $$;
 
-SELECT procession_log_adopt(VARIADIC ARRAY(SELECT 'procession_log_' || unnest('{heartbeats, leases, living, renew_with, beat, changed, due}'::TEXT[])));
+SELECT procession_log_adopt(VARIADIC ARRAY(SELECT 'procession_log_' || unnest('{heartbeats, leases, living, renew_with, beat, changed, try_poll, due}'::TEXT[])));
 
 INSERT INTO procession_log_migrations VALUES (6);
 

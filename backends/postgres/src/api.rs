@@ -4,15 +4,19 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 use procession_core::{
-    ConsumerBuilder, Error, ErrorKind, Key, Leaseholder, Log, LogId, MemberStatus, OffsetStore,
-    Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets, TransactionalStore,
+    ClaimHistory, ConsumerBuilder, Error, ErrorKind, Key, Leaseholder, Log, LogId, MemberStatus,
+    OffsetStore, Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets,
+    TransactionalStore,
 };
 use sqlx::PgConnection;
 
-use crate::history::{Claims, Fence, SharedClaims};
+use crate::db::Db;
+use crate::history::{Claims, Fence};
+use crate::holds::{self, Holds};
 use crate::log::{Shared, Writer, stage};
 use crate::members::Members;
 use crate::store::PostgresStore;
@@ -99,7 +103,8 @@ impl PostgresLog {
     /// whichever hosts they run.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let Handle { shared, home, members, lease, .. } = &*self.handle;
-        let claims = Arc::new(Claims::new(Arc::clone(shared), home.clone()));
+        let seen = Arc::clone(shared);
+        let claims = Arc::new(Claims::new(move || (seen.id, seen.tick())));
         let (source, of_source) = (self.clone(), Arc::clone(&claims));
         let builder = ConsumerBuilder::new(name, self.clone(), self.store().with_claims(&claims))
             .transactions(move |logs| source.transactions(logs, of_source));
@@ -110,14 +115,15 @@ impl PostgresLog {
                 .is_some_and(|(a, b)| a.handle.home == b.handle.home)
         });
         let membership = members.membership(*lease, Arc::clone(&claims));
-        builder.membership(membership).with_history(Arc::new(SharedClaims(claims)))
+        let history = ConsumerHistory { db: shared.db.clone(), home: home.clone(), claims };
+        builder.membership(membership).with_history(Arc::new(history))
     }
 
     pub(crate) fn with_fence(&self, fence: Fence) -> Self {
         Self { handle: Arc::clone(&self.handle), fence: Some(fence) }
     }
 
-    pub(crate) fn of(log: &dyn Log) -> Option<&Self> {
+    fn of(log: &dyn Log) -> Option<&Self> {
         log.as_any()?.downcast_ref()
     }
 
@@ -208,6 +214,19 @@ impl PostgresLog {
         Ok(())
     }
 
+    /// Finds the subscriptions that hold back retention, and an old snapshot that holds back vacuum.
+    ///
+    /// An open log checks this once a minute, and logs a warning for the snapshot and for subscriptions without members.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
+    ///
+    /// # Errors
+    /// If the database cannot be queried.
+    pub async fn holds(&self) -> Result<Holds, Error> {
+        holds::query(&self.handle.shared).await
+    }
+
     /// The number of records that a subscription has not committed, by partition. For a subscription that has never
     /// run, that is every record. While groups are isolated, it is an upper bound.
     ///
@@ -233,5 +252,29 @@ impl PostgresLog {
 impl fmt::Debug for PostgresLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresLog").field("info", &self.info()).finish_non_exhaustive()
+    }
+}
+
+/// What a consumer and its inbox see of its claims.
+struct ConsumerHistory {
+    db: Db,
+    /// Names the database and the schema of the progress.
+    home: String,
+    claims: Arc<Claims>,
+}
+
+#[async_trait]
+impl ClaimHistory for ConsumerHistory {
+    fn fence_log(&self, log: Arc<dyn Log>) -> Arc<dyn Log> {
+        match PostgresLog::of(&*log) {
+            Some(target) if target.handle.home == self.home => {
+                Arc::new(target.with_fence(Fence::Claims(Arc::clone(&self.claims))))
+            }
+            _ => log,
+        }
+    }
+
+    async fn tie_to_server(&self, key: &Key, started_us: i64) -> Result<Option<i64>, Error> {
+        self.claims.tie_to_server(&self.db, key, started_us).await
     }
 }

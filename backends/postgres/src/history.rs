@@ -7,13 +7,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
-use procession_core::{ClaimHistory, Epoch, Error, Key, Log, LogUuid, Partition};
+use procession_core::{Epoch, Error, Key, LogUuid, Partition};
 use sqlx::postgres::PgRow;
 
-use crate::api::PostgresLog;
 use crate::db::{Db, Statement, column, one};
-use crate::log::Shared;
 
 /// An answer of `procession_log_here`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,9 +38,8 @@ pub(crate) enum Fence {
 
 /// The claims of one consumer.
 pub(crate) struct Claims {
-    source: Arc<Shared>,
-    /// Names the database and the schema of `source`.
-    home: String,
+    /// The id of its first log, and the newest tick of it that this process has seen.
+    seen: Box<dyn Fn() -> (i32, i64) + Send + Sync>,
     state: Mutex<State>,
 }
 
@@ -95,8 +91,8 @@ impl Fence {
 }
 
 impl Claims {
-    pub(crate) fn new(source: Arc<Shared>, home: String) -> Self {
-        Self { source, home, state: Mutex::default() }
+    pub(crate) fn new(seen: impl Fn() -> (i32, i64) + Send + Sync + 'static) -> Self {
+        Self { seen: Box::new(seen), state: Mutex::default() }
     }
 
     /// The lowest epoch for the next claim. A failover can lose the last one, and its turns may still run.
@@ -119,9 +115,27 @@ impl Claims {
         for (partition, claim) in &mut state.claims {
             claim.is_held &= held.binary_search(partition).is_ok();
             let has_restarted = claim.history.started_us != now.started_us;
-            have_ended |= claim.is_held && ends_at_restart && has_restarted;
+            let is_lost = claim.history.origin != now.origin || ends_at_restart && has_restarted;
+            have_ended |= claim.is_held && is_lost;
         }
         have_ended
+    }
+
+    /// See [`ClaimHistory::tie_to_server`](procession_core::ClaimHistory::tie_to_server).
+    pub(crate) async fn tie_to_server(
+        &self,
+        db: &Db,
+        key: &Key,
+        started_us: i64,
+    ) -> Result<Option<i64>, Error> {
+        let claimed_us =
+            self.lock().claims.get(&(key.log, key.partition)).map(|it| it.history.started_us);
+        // The server may have failed over between the claim and the inbox's question.
+        if claimed_us != Some(started_us) && History::read(db).await?.started_us != started_us {
+            return Ok(None);
+        }
+        self.lock().ends_at_restart = true;
+        Ok(claimed_us)
     }
 
     /// For a commit. It compares the origin of each claim itself.
@@ -136,7 +150,7 @@ impl Claims {
         let oldest = claims().filter(|it| it.is_held).min_by_key(|it| it.number);
         let history = oldest.or_else(|| claims().max_by_key(|it| it.number)).map(|it| &it.history);
         Expected {
-            seen: Some((self.source.id, self.source.tick())),
+            seen: Some((self.seen)()),
             origin: history.map(|it| Arc::clone(&it.origin)),
             started_us: history.filter(|_| state.ends_at_restart).map(|it| it.started_us),
         }
@@ -144,33 +158,5 @@ impl Claims {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// What a consumer and its inbox see of the claims.
-pub(crate) struct SharedClaims(pub(crate) Arc<Claims>);
-
-#[async_trait]
-impl ClaimHistory for SharedClaims {
-    fn fence_log(&self, log: Arc<dyn Log>) -> Arc<dyn Log> {
-        match PostgresLog::of(&*log) {
-            Some(target) if target.handle.home == self.0.home => {
-                Arc::new(target.with_fence(Fence::Claims(Arc::clone(&self.0))))
-            }
-            _ => log,
-        }
-    }
-
-    async fn tie_to_server(&self, key: &Key, started_us: i64) -> Result<Option<i64>, Error> {
-        let claimed_us =
-            self.0.lock().claims.get(&(key.log, key.partition)).map(|it| it.history.started_us);
-        // The server may have failed over between the claim and the inbox's question.
-        if claimed_us != Some(started_us)
-            && History::read(&self.0.source.db).await?.started_us != started_us
-        {
-            return Ok(None);
-        }
-        self.0.lock().ends_at_restart = true;
-        Ok(claimed_us)
     }
 }

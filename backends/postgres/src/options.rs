@@ -13,6 +13,7 @@ use sqlx::PgPool;
 
 use crate::api::{Handle, PostgresLog};
 use crate::db::{Db, Statement, column, one, signed, uuid_at};
+use crate::holds::monitor;
 use crate::log::{Sha256Router, Shared, Writer, background};
 use crate::members::Members;
 use crate::{schema, url};
@@ -210,7 +211,7 @@ impl PostgresOptions {
         let shared = Arc::new(Shared::new(db.clone(), column(row, 0)?, info, cleanup));
         shared.refresh().await?;
         let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
-        let _stop = background::start(Arc::clone(&shared)).await;
+        let _stop = background::start(Arc::clone(&shared), monitor(Arc::clone(&shared))).await;
         let (members, lease, home) = (Members::new(db), self.lease, column(row, 7)?);
         let handle = Arc::new(Handle { shared, writer, members, lease, home, _stop });
         Ok(PostgresLog { handle, fence: None })

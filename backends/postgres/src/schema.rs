@@ -92,6 +92,13 @@ async fn upgrade(connection: &mut PgConnection) -> sqlx::Result<i64> {
     if applied >= known() {
         return Ok(applied);
     }
+    if applied > 0 {
+        tracing::warn!(
+            target: "procession::postgres",
+            "migrating the log tables from version {applied} to {}; a backup that starts meanwhile fails",
+            known()
+        );
+    }
     // At a stricter level, the snapshot would be older than the lock. A frozen process must not keep the lock. The
     // number is "proclog" in ASCII.
     let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s';

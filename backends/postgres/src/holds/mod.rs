@@ -11,11 +11,10 @@ use std::time::Duration;
 use procession_core::Error;
 
 pub(crate) use self::monitor::monitor;
-use crate::api::PostgresLog;
 use crate::db::{Statement, column};
 use crate::log::Shared;
 
-/// What keeps a log from freeing space, returned by [`PostgresLog::holds`].
+/// What keeps a log from freeing space, returned by [`PostgresLog::holds`](crate::PostgresLog::holds).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holds {
@@ -54,21 +53,6 @@ pub struct VacuumHold {
     pub age: Option<Duration>,
 }
 
-impl PostgresLog {
-    /// Finds the subscriptions that hold back retention, and an old snapshot that holds back vacuum.
-    ///
-    /// An open log checks this once a minute, and logs a warning for the snapshot and for subscriptions without members.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: it changes nothing.
-    ///
-    /// # Errors
-    /// If the database cannot be queried.
-    pub async fn holds(&self) -> Result<Holds, Error> {
-        query(&self.handle.shared).await
-    }
-}
-
 impl fmt::Display for VacuumHold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, name, transactions, age } = self;
@@ -99,7 +83,7 @@ impl fmt::Display for VacuumHold {
     }
 }
 
-async fn query(shared: &Shared) -> Result<Holds, Error> {
+pub(crate) async fn query(shared: &Shared) -> Result<Holds, Error> {
     let sql =
         "SELECT kind, name, bytes, has_members, transactions, age_ms FROM procession_log_holds($1)";
     let statement = Statement::new(sql).bind(shared.id);

@@ -20,7 +20,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(3600);
 static SNAPSHOTS: PerPool<Mutex<Warned>> = PerPool::new();
 
 /// Runs until the pool is closed.
-pub(crate) async fn monitor(shared: &Shared) {
+pub(crate) async fn monitor(shared: Arc<Shared>) {
     let log = Arc::<str>::from(&*shared.layout().0.name);
     let Ok(snapshots) = SNAPSHOTS.get(&shared.db, || Ok::<_, Infallible>(Mutex::default()));
     let mut subscriptions = Warned::default();
@@ -28,7 +28,7 @@ pub(crate) async fn monitor(shared: &Shared) {
     let mut gauges = super::gauges::Gauges::new(&log);
     sleep(FIRST_CHECK_AFTER).await;
     while !shared.db.is_closed() {
-        match query(shared).await {
+        match query(&shared).await {
             Ok(holds) => {
                 #[cfg(feature = "metrics")]
                 gauges.set(&holds);

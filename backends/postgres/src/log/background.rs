@@ -17,13 +17,16 @@ use crate::db::{Statement, column, one, runtime_gone};
 /// The pause between the steps of one round of housekeeping.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Does one round of housekeeping, because a short program may not live until the next. Then starts the tasks, which
-/// run until the result is dropped.
-pub(crate) async fn start(shared: Arc<Shared>) -> oneshot::Sender<()> {
+/// Does one round of housekeeping, because a short program may not live until the next. Then starts the tasks and
+/// `monitor`, which run until the result is dropped.
+pub(crate) async fn start(
+    shared: Arc<Shared>,
+    monitor: impl Future<Output = ()> + Send + 'static,
+) -> oneshot::Sender<()> {
     // The task reports a failure.
     _ = timeout(Duration::from_secs(1), maintain_once(&shared)).await;
     let (stop, stopped) = oneshot::channel();
-    shared.db.clone().spawn(run_until(Guard(shared), stopped));
+    shared.db.clone().spawn(run_until(Guard(shared), monitor, stopped));
     stop
 }
 
@@ -42,12 +45,16 @@ impl Drop for Guard {
     }
 }
 
-async fn run_until(guard: Guard, stopped: oneshot::Receiver<()>) {
+async fn run_until(
+    guard: Guard,
+    monitor: impl Future<Output = ()> + Send,
+    stopped: oneshot::Receiver<()>,
+) {
     let watch = async {
         guard.0.until_interest().await;
         watch(&guard.0).await;
     };
-    let stopped = select(stopped, Box::pin(crate::holds::monitor(&guard.0)));
+    let stopped = select(stopped, Box::pin(monitor));
     select(select(pin!(watch), pin!(maintain(&guard.0))), stopped).await;
 }
 
@@ -55,7 +62,7 @@ async fn maintain(shared: &Arc<Shared>) {
     let (mut schedule, mut is_failing) = (Schedule::of(shared), false);
     while schedule.next().await {
         // Also shows a resize to a handle that only sends. A failure must not keep retention from freeing space.
-        let result = shared.poll(&shared.db).await.and(maintain_once(shared).await);
+        let result = shared.poll().await.and(maintain_once(shared).await);
         if let Some(error) = result.as_ref().err().filter(|_| !is_failing && !shared.db.is_closed())
         {
             tracing::warn!(target: "procession::postgres", "housekeeping has failed; retrying: {error}");

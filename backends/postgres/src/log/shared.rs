@@ -83,8 +83,15 @@ impl Shared {
     }
 
     /// Copies some committed records into the log, and announces its state.
-    pub(super) async fn poll(&self, db: &Db) -> Result<(), Error> {
-        self.apply(&db.run(self.operation("read"), self.poll_statement()).await?).map(drop)
+    pub(super) async fn poll(&self) -> Result<(), Error> {
+        self.apply(&self.db.run(self.operation("read"), self.poll_statement()).await?).map(drop)
+    }
+
+    /// Like [`poll`](Self::poll), but copies nothing while another session has the log's lock.
+    pub(super) async fn try_poll(&self, db: &Db) -> Result<(), Error> {
+        let statement = Statement::new("SELECT * FROM procession_log_try_poll($1, $2)");
+        let statement = statement.bind(self.id).bind(self.tick());
+        self.apply(&db.run(self.operation("read"), statement).await?).map(drop)
     }
 
     /// The number of the newest state that this handle has seen.

@@ -67,7 +67,7 @@ async fn step(db: &Db, watched: &mut [Watched]) -> bool {
         rows.await.and_then(|rows| rows.iter().map(|row| column(row, 0)).collect());
     for (number, (log, watched)) in (1..).zip(&mut due) {
         let result = match &changed {
-            Ok(changed) if changed.contains(&number) => log.poll(db).await,
+            Ok(changed) if changed.contains(&number) => log.try_poll(db).await,
             Ok(_) => Ok(()),
             Err(error) => Err(error.clone()),
         };

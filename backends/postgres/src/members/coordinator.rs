@@ -104,7 +104,9 @@ impl Coordinator for DbCoordinator {
         };
         let answer = self.heartbeat.renew(request).await?;
         if answer.history.is_some_and(|now| self.claims.have_ended(&member.partitions, &now)) {
-            return Err(Error::new(ErrorKind::Fenced, operation));
+            return Err(Error::new(ErrorKind::Fenced, operation).with_hint(
+                "the database has restarted or failed over, and may have lost its last writes",
+            ));
         }
         Ok(Renewal::Members(answer.members))
     }

@@ -199,3 +199,30 @@ async fn the_logs_of_a_pool_share_two_connections_beyond_its_limit() {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'many'";
     eventually("four connections are open", async || number(&db.pool, count).await <= 4).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_locked_log_delays_no_other_of_its_pool() {
+    let db = database().await;
+    let open = async |name| (PostgresLog::open(&db.pool, name).await.unwrap(), Seen::default());
+    let logs = [open("locked").await, open("free").await];
+    for (log, seen) in &logs {
+        seen.consume(log);
+        commit(&db.pool, log, numbered(0..1)).await;
+        seen.expect(0..1).await;
+    }
+    let mut holder = db.pool.begin().await.unwrap();
+    let lock = "SELECT procession_log_lock(id) FROM procession_logs WHERE name = 'locked'";
+    sqlx::raw_sql(lock).execute(&mut *holder).await.unwrap();
+    commit(&db.pool, &logs[0].0, numbered(1..2)).await;
+    // Housekeeping finds records only every 5 s, so `expect` alone would pass slowly.
+    let rounds = async {
+        for n in 1..30 {
+            commit(&db.pool, &logs[1].0, numbered(n..n + 1)).await;
+            logs[1].1.expect(0..n + 1).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), rounds).await.unwrap();
+    holder.rollback().await.unwrap();
+    logs[0].1.expect(0..2).await;
+}

@@ -39,13 +39,16 @@ async fn calls_that_wait_for_the_migration_store_each_record_once() {
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn the_migration_runs_under_traffic_and_delays_no_send_while_a_backup_runs() {
+    for table in ["staged", "members"] {
+        migrate_while_reading(&format!("LOCK procession_log_{table} IN ACCESS SHARE MODE")).await;
+    }
+}
+
+async fn migrate_while_reading(lock: &str) {
     let db = database().await;
     create_released(&db.pool, "orders", 1).await;
     let mut backup = db.pool.begin().await.unwrap();
-    sqlx::raw_sql("LOCK procession_log_staged IN ACCESS SHARE MODE")
-        .execute(&mut *backup)
-        .await
-        .unwrap();
+    sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *backup).await.unwrap();
     let (next, is_done) = (Cell::new(0), Cell::new(false));
     let send = async {
         while !is_done.get() {

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use procession_core::{ClaimHistory, Epoch, Error, ErrorKind, Fence, Key};
 
 use super::shared::Shared;
-use super::{history, tables};
-use crate::database::Database;
+use super::tables;
+use crate::database::{Database, Dialect};
 use crate::errors::failed;
 
 pub(super) struct InboxFence<DB: Database> {
@@ -19,14 +19,37 @@ pub(super) struct InboxFence<DB: Database> {
 impl<DB: Database> Fence for InboxFence<DB> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let newest = self.raise_epoch(key, epoch).await?;
-        if let Some(history) = self.history.as_deref().filter(|_| newest == epoch) {
-            history::tie(&self.shared, history, key, epoch).await?;
+        if let Some(history) = &self.history
+            && newest == epoch
+            && DB::DIALECT == Dialect::Postgres
+        {
+            self.tie_to_server(&**history, key, epoch).await?;
         }
         Ok(newest)
     }
 }
 
 impl<DB: Database> InboxFence<DB> {
+    /// Records on which server the claim was made, if the log is on the inbox's server.
+    async fn tie_to_server(
+        &self,
+        history: &dyn ClaimHistory,
+        key: &Key,
+        epoch: Epoch,
+    ) -> Result<(), Error> {
+        let failed = |error| failed(format!("record the inbox's server for {key}"), error);
+        // The log may use the same pool, so no connection is held while it is asked.
+        let read = async { self.shared.writer().await?.1.run(|it| tables::host::<DB>(it)).await };
+        let host = read.await.map_err(failed)?;
+        let Some(claimed_us) = history.tie_to_server(key, host.started_us).await? else {
+            return Ok(());
+        };
+        let required = claimed_us + host.table;
+        self.shared.hosts.require(key, required);
+        let (_access, mut session) = self.shared.writer().await.map_err(failed)?;
+        session.run(|it| tables::store_host::<DB>(it, key, epoch, required)).await.map_err(failed)
+    }
+
     async fn raise_epoch(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let operation = format!("raise the inbox's epoch for {key}");
         let raise = async {

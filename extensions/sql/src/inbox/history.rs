@@ -7,12 +7,10 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use procession_core::{ClaimHistory, Epoch, Error, Key, Turn};
+use procession_core::{Key, Turn};
 
-use super::shared::Shared;
 use super::tables;
 use crate::database::{Database, Dialect};
-use crate::errors::failed;
 
 /// The value of [`tables::host`] that each partition's turns require. It is also stored, for worker processes. The
 /// consumer does not rely on that copy, because a failover can lose it too.
@@ -34,30 +32,11 @@ impl Hosts {
         Ok(known)
     }
 
+    pub(super) fn require(&self, key: &Key, host: i64) {
+        self.lock().insert(key.clone(), host);
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, i64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Records on which server a claim was made, once its epoch is raised.
-pub(super) async fn tie<DB: Database>(
-    shared: &Shared<DB>,
-    history: &dyn ClaimHistory,
-    key: &Key,
-    epoch: Epoch,
-) -> Result<(), Error> {
-    if DB::DIALECT != Dialect::Postgres {
-        return Ok(());
-    }
-    let failed = |error| failed(format!("record the inbox's server for {key}"), error);
-    // The log may use the same pool, so no connection is held while it is asked.
-    let read = async { shared.writer().await?.1.run(|it| tables::host::<DB>(it)).await };
-    let host = read.await.map_err(failed)?;
-    let Some(claimed_us) = history.tie_to_server(key, host.started_us).await? else {
-        return Ok(());
-    };
-    let required = claimed_us + host.table;
-    shared.hosts.lock().insert(key.clone(), required);
-    let (_access, mut session) = shared.writer().await.map_err(failed)?;
-    session.run(|it| tables::store_host::<DB>(it, key, epoch, required)).await.map_err(failed)
 }

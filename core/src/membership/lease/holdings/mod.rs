@@ -37,6 +37,8 @@ pub(super) struct Holdings {
     waits_since: Option<Instant>,
     was_idle: bool,
     is_failing: bool,
+    /// The members compute the assignment, so a lease that has ended shows in their list.
+    assigns: bool,
 }
 
 /// What to do after an answer, in the order of the fields.
@@ -55,7 +57,16 @@ pub(super) struct Effects {
 impl Holdings {
     pub(super) fn new(member: Leaseholder) -> Self {
         let (every, held, wanted) = ((member.lease / 4).min(POLL_MAX), BTreeMap::new(), Vec::new());
-        Self { member, held, wanted, every, waits_since: None, was_idle: false, is_failing: false }
+        Self {
+            member,
+            held,
+            wanted,
+            every,
+            waits_since: None,
+            was_idle: false,
+            is_failing: false,
+            assigns: false,
+        }
     }
 
     /// The next renewal, and the partitions that it asks for.
@@ -93,13 +104,21 @@ impl Holdings {
         };
         let was_failing = std::mem::replace(&mut self.is_failing, answer.is_err());
         match answer {
-            Ok(Renewal::Members(members)) => self.share_with(&members, now, &mut effects),
+            Ok(Renewal::Members(members)) => {
+                self.assigns = true;
+                self.share_with(&members, now, &mut effects);
+            }
             Ok(Renewal::Assigned { partitions, is_idle }) => {
                 self.keep(&partitions.into_iter().collect(), |_| true, is_idle, &mut effects);
             }
             Err(error) if error.kind() == ErrorKind::Fenced => {
                 self.lose(|_| true, &mut effects);
                 if !effects.lost.is_empty() {
+                    if self.assigns {
+                        effects.warning = Some(format!(
+                            "this member has lost its partitions and joins again: {error}"
+                        ));
+                    }
                     (effects.renew_at, self.is_failing) = (now, was_failing);
                 }
             }
@@ -181,8 +200,7 @@ impl Holdings {
         effects.warning = (!effects.lost.is_empty()).then(|| {
             format!(
                 "the lease of {:?} ended before it was renewed, so this member has lost its partitions and joins \
-                 again; if the process is often paused for that long, raise `lease`. A failover of the log's database \
-                 also ends leases",
+                 again; if the process is often paused for that long, raise `lease`",
                 self.member.lease
             )
         });
