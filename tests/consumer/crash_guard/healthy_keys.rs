@@ -135,6 +135,20 @@ fn healthy_keys_run_beside_hung_ones_after_any_number_of_kills() {
 }
 
 #[test]
+fn keys_that_were_running_at_three_kills_do_not_wait_a_second_for_each_hung_one() {
+    for hung in [20, 150] {
+        let site = Site::new(1, None);
+        site.send("hung", hung);
+        site.send("slow", 10);
+        (0..3).for_each(|_| site.kill_after(10 * SECOND));
+        // Their handlers take 20 s.
+        site.kill_after(30 * SECOND);
+        assert_eq!(site.done("slow"), 10, "{hung} hung");
+        assert_eq!(site.parked_keys(), [""; 0]);
+    }
+}
+
+#[test]
 fn one_kill_does_not_slow_a_backlog() {
     let commits = |is_killed| {
         let site = Site::new(4, Some(KAFKA_BYTES));

@@ -1,7 +1,7 @@
 //! The rule of progress: a healthy record starts within [`START_WITHIN`], not counting the time of an [`Excuse`].
 //!
-//! It knows the settings, the sends and the handler's calls. From the consumer it takes only whether it has reported a
-//! stall.
+//! It knows the settings, the sends and the handler's calls. From the consumer it takes only what an operator would
+//! see: its health, its warnings and `explain`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

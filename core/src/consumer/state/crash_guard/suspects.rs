@@ -12,6 +12,8 @@ use crate::types::{Claim, PartitionId};
 pub(super) const EXCLUSION_MAX: Duration = Duration::from_secs(10);
 /// The longest that a running suspect keeps the next one waiting.
 pub(in crate::consumer::state) const ISOLATION_MAX: Duration = Duration::from_secs(64);
+/// The time that the suspects with one crash share. Most of them are healthy, and wait for those that hang.
+const FIRST_ROUND: Duration = Duration::from_secs(5);
 
 pub(super) struct Suspects<T> {
     /// Each with its crashes.
@@ -19,6 +21,8 @@ pub(super) struct Suspects<T> {
     phase: Phase<T>,
     exclusion: Exclusion,
     crashes_max: u32,
+    /// How many suspects with one crash were added since the queue was empty.
+    first_round: u32,
     /// The last suspect has run for [`ISOLATION_MAX`] without a crash.
     outlasted: Option<TurnId>,
 }
@@ -83,7 +87,7 @@ pub(super) enum Advance<T> {
 impl<T> Suspects<T> {
     pub(super) const fn new(crashes_max: u32) -> Self {
         let (phase, exclusion) = (Phase::Idle, Exclusion::Unused);
-        Self { queue: Vec::new(), phase, exclusion, crashes_max, outlasted: None }
+        Self { queue: Vec::new(), phase, exclusion, crashes_max, first_round: 0, outlasted: None }
     }
 
     pub(super) const fn is_idle(&self) -> bool {
@@ -111,6 +115,10 @@ impl<T> Suspects<T> {
     }
 
     pub(super) fn push(&mut self, suspect: Kept<T>, crashes: u32) {
+        if self.queue.is_empty() {
+            self.first_round = 0;
+        }
+        self.first_round += u32::from(crashes == 1);
         self.queue.push((suspect, crashes));
     }
 
@@ -209,11 +217,14 @@ impl<T> Suspects<T> {
         Advance::Commit { cleared: self.outlasted.take() }
     }
 
-    /// How long the next suspect waits for one with this many crashes: 1, 4, 16 and then 64 seconds. The last attempt
+    /// How long the next suspect waits for one with this many crashes: up to 1, then 4, 16 and 64 seconds. The last attempt
     /// always gets the longest time, because a crash that it shared would give a healthy record to the policy.
     fn isolation(&self, crashes: u32) -> Duration {
         if crashes.saturating_add(1) >= self.crashes_max {
             return ISOLATION_MAX;
+        }
+        if crashes == 1 {
+            return SLOW_AFTER.min(FIRST_ROUND / self.first_round.max(1));
         }
         let factor = 4_u32.saturating_pow(crashes.saturating_sub(1));
         SLOW_AFTER.saturating_mul(factor).min(ISOLATION_MAX)
