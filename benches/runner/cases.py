@@ -39,7 +39,7 @@ HEADINGS = {
     "takeover_ms": "Takeover, ms",
     **{
         f"{part}_{when}_mb": f"{title}, {when}, MB"
-        for part, title in (("segments", "Segments"), ("staging", "Staging"), ("other", "Other tables"))
+        for part, title in (("segments", "Records"), ("staging", "Staging"), ("other", "Other tables"))
         for when in ("early", "late")
     },
     "client_cpu_us": "Client CPU µs per record",
@@ -289,6 +289,11 @@ POSTGRES = [
     PostgresCase(
         "postgres-snapshot", "A snapshot that is open for 30 minutes", "postgres-snapshot", (*RATE, *SIZES),
         "snapshot", 3, tuple(f"{name}:{LARGE_BATCHES},steady_s=1800" for name in ("no-snapshot", "snapshot-held")),
+    ),
+    # On a server of its own, because a snapshot in any database keeps index pages from being reused.
+    PostgresCase(
+        "postgres-steady", "30 minutes of steady traffic", "postgres-steady", SIZES,
+        "snapshot", 1, (f"no-snapshot:{LARGE_BATCHES},steady_s=1800",),
     ),
 ]
 

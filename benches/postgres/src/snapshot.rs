@@ -43,7 +43,7 @@ async fn measure(
     let log = PostgresLog::open(&db.pool, LOG).retain_for(duration / 10).await?;
     let ledger = Arc::new(Ledger::new());
     let send = async |entries: &[Entry]| commit(&db.pool, &log, entries).await;
-    // A snapshot holds back vacuum only in its own database.
+    // In other databases, a snapshot only keeps index pages from being reused.
     let mut held = None;
     if settings.name == "snapshot-held" {
         let tx = held.insert(db.pool.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await?);
