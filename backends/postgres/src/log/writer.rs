@@ -166,7 +166,7 @@ impl Task {
             let ends = match shared.db.attempt(&shared.operation("append to"), statement).await {
                 Ok(rows) => one(&rows).and_then(|row| column::<Option<Vec<i64>>>(row, 0)),
                 Err(Failed { error, is_outdated: true, .. }) => {
-                    let kind = condition.map_or(error.kind(), |it| it.refusal);
+                    let kind = condition.map_or_else(|| error.kind(), |it| it.refusal);
                     let error = Error::new(kind, shared.operation("append to"))
                         .with_hint("the database has restarted or failed over since the source of these records was read");
                     return Err(Failed { error, is_uncertain, is_outdated: true });

@@ -12,7 +12,7 @@ async fn idle_members_share_one_write_and_none_waits_on_the_server() {
     let (db, seen) = (database().await, Seen::default());
     let mut logs = Vec::new();
     for n in 0..LOGS {
-        let log = PostgresLog::open(&db.pool, &format!("log-{n}")).partitions(1).await.unwrap();
+        let log = PostgresLog::open(&db.pool, format!("log-{n}")).partitions(1).await.unwrap();
         seen.consume(&log);
         logs.push(log);
     }

@@ -44,6 +44,7 @@ async fn the_migration_runs_under_traffic_and_delays_no_send_while_a_backup_runs
     }
 }
 
+#[expect(clippy::future_not_send, reason = "its parts share cells on one thread")]
 async fn migrate_while_reading(lock: &str) {
     let db = database().await;
     create_released(&db.pool, "orders", 1).await;
