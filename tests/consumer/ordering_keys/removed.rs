@@ -93,6 +93,8 @@ impl Retained {
         let folder = tempfile::tempdir().unwrap();
         let options = FileLog::open(folder.path()).partitions(1).segment_bytes(64 << 10);
         let log = options.record_bytes_max(8 << 10).retain_bytes(64 << 10).open_blocking().unwrap();
+        // Retention waits for a subscription only once it has progress, and the sends can overtake its first claim.
+        block_on(log.offsets("test").seek(procession::SeekTo::Earliest).execute()).unwrap();
         Self { _folder: folder, log, runs: Runs::default() }
     }
 
@@ -190,7 +192,6 @@ fn a_function_that_changes_under_its_name_is_noticed_beside_a_gap() {
 #[test]
 fn retention_behind_the_moving_cursor_of_a_long_backlog_keeps_the_cursors() {
     let site = Retained::new();
-    block_on(site.log.offsets("test").seek(procession::SeekTo::Earliest).execute()).unwrap();
     // A segment has about eight of these.
     block_on(site.send("noisy", 600, 7_000));
     block_on(site.send("noisy", 30_000, 1));
