@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use procession_core::Error;
-use sqlx::__rt::sleep;
+use sqlx::__rt::timeout;
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
@@ -50,11 +50,15 @@ impl Schedule {
 async fn run(db: Db, mut added: mpsc::UnboundedReceiver<Scheduled>) {
     let mut scheduled: Vec<Scheduled> = Vec::new();
     loop {
-        sleep(EVERY).await;
-        if added.is_closed() || db.is_closed() {
+        let add = async {
+            while let Some(it) = added.recv().await {
+                scheduled.push(it);
+            }
+        };
+        // It ends with the last log, because it keeps the pool's connections open.
+        if timeout(EVERY, add).await.is_ok() || db.is_closed() {
             return;
         }
-        scheduled.extend(std::iter::from_fn(|| added.try_recv().ok()));
         scheduled.retain(|it| !it.due.is_closed());
         let open: Vec<_> =
             scheduled.iter().filter_map(|it| Some((it.log.upgrade()?, it))).collect();
