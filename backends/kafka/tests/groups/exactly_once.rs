@@ -535,9 +535,17 @@ fn many_refused_outputs_are_parked_after_few_repeats() {
         let key = turn.group().unwrap().to_string();
         turn.emit(&output, Record::new(key, noise.collect::<Vec<_>>()))
     });
-    // After each refusal librdkafka takes half a second to get a new producer epoch, so each letter has its own deadline.
-    for letters in 1..=40 {
-        member.wait("letter", |handle| handle.counts().records_parked >= letters);
+    // After each refusal librdkafka takes half a second to get a new producer epoch, and several rounds of repeats can
+    // pass without a letter. So each step has its own deadline, and the rounds are counted.
+    let reached = std::cell::Cell::new((0, 0));
+    while reached.get().0 < 40 {
+        let before = reached.get();
+        member.wait("letter or repeat", |handle| {
+            let counts = handle.counts();
+            reached.set((counts.records_parked, counts.turns_done));
+            reached.get() != before
+        });
+        assert!(reached.get().1 <= 40 * 160, "the repeats do not end");
     }
     pipe.site.wait_for_commits(PARTITIONS, 160);
     pipe.expect(|number| !number.is_multiple_of(4));
