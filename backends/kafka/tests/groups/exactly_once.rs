@@ -527,13 +527,15 @@ fn many_refused_outputs_are_parked_after_few_repeats() {
     let (warn, warnings) = channel();
     let builder = pipe.builder("m1").on_exhausted(Policy::park(parked.clone()));
     let builder = builder.on_warning(move |it| drop(warn.send(it.to_string())));
-    let member = pipe.start(builder, |turn, output| async move {
-        if !number(turn.record()).is_multiple_of(4) {
-            return Ok(());
+    // Built once, so that a round's outputs are emitted before its commit. Only those of one commit are tested together.
+    let noise: Vec<_> =
+        (0..8_000_u32).flat_map(|n| crc32fast::hash(&n.to_be_bytes()).to_be_bytes()).collect();
+    let member = pipe.start(builder, move |turn, output| {
+        let noise = number(turn.record()).is_multiple_of(4).then(|| noise.clone());
+        async move {
+            let Some(noise) = noise else { return Ok(()) };
+            turn.emit(&output, Record::new(turn.group().unwrap().to_string(), noise))
         }
-        let noise = (0..8_000_u32).flat_map(|n| crc32fast::hash(&n.to_be_bytes()).to_be_bytes());
-        let key = turn.group().unwrap().to_string();
-        turn.emit(&output, Record::new(key, noise.collect::<Vec<_>>()))
     });
     // After each refusal librdkafka takes half a second to get a new producer epoch, and several rounds of repeats can
     // pass without a letter. So each step has its own deadline, and the rounds are counted.
