@@ -149,6 +149,23 @@ fn keys_that_were_running_at_three_kills_do_not_wait_a_second_for_each_hung_one(
 }
 
 #[test]
+fn healthy_keys_do_not_wait_for_each_hung_suspect_whatever_the_attempts() {
+    for attempts in [1, 2, 3, 4, 8] {
+        let site = Site { retry: Retry::exponential().attempts(attempts), ..Site::new(1, None) };
+        site.send("hung", 20);
+        site.send("slow", 5);
+        site.send("before", 20);
+        site.send("crash", 1);
+        site.send("after", 10_000);
+        let survives = |_: &usize| site.run(async |it, _| it.sleep(40 * SECOND).await).is_some();
+        (0..12).find(survives).expect("it crashes for ever");
+        let done = ["slow", "before", "after"].map(|kind| site.done(kind));
+        assert_eq!(done, [5, 20, 10_000], "{attempts} attempts");
+        assert_eq!(site.parked_keys(), ["crash-0"], "{attempts} attempts");
+    }
+}
+
+#[test]
 fn one_kill_does_not_slow_a_backlog() {
     let commits = |is_killed| {
         let site = Site::new(4, Some(KAFKA_BYTES));

@@ -75,6 +75,7 @@ struct Driver {
     /// The function before the last change, until the driver has gone back to it.
     previous: Option<TenantFunction>,
     is_resized: bool,
+    kills: usize,
     backlog: Backlog,
     exceeds_limits: bool,
     random: fastrand::Rng,
@@ -96,6 +97,7 @@ impl Driver {
             is_function_new: false,
             previous: None,
             is_resized: false,
+            kills: 0,
             backlog,
             exceeds_limits: false,
             random,
@@ -139,6 +141,7 @@ impl Driver {
             Step::Stop => self.stop().await?,
             Step::Kill => {
                 if self.member.take().is_some() {
+                    self.kills += 1;
                     let mut state = self.world.state();
                     state.member += 1;
                     state.ledger.allow_repeats();
@@ -319,7 +322,8 @@ impl Driver {
         };
         let name = self.world.keys[key].name(key);
         let states = handle.explain_group(name.clone()).await.unwrap_or_default();
-        if facts.is_guarded && states.iter().any(|it| it.state == GroupCondition::Suspect) {
+        let is_suspect = states.iter().any(|it| it.state == GroupCondition::Suspect);
+        if facts.is_guarded && is_suspect && self.kills >= 5 {
             self.world.state().waits.excuse_suspect(self.world.keys[key].tenant);
             return Ok(());
         }

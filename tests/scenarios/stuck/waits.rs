@@ -26,7 +26,7 @@ pub(super) enum Excuse {
     WorkersHung,
     /// Hung turns of its own tenant have all the workers that this tenant may use.
     OwnTenantHung,
-    /// The record may have been running at several kills, and waits for its turn among hung suspects.
+    /// The record is a suspect after five kills, and waits for its turn among hung suspects.
     Suspect,
     /// The breaker of its own tenant, or of a consumer without tenants, still finds failing keys that it had not tried.
     BreakerSearches,

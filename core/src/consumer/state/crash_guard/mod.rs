@@ -27,7 +27,7 @@ use bytes::Bytes;
 
 use self::claim::{Disabled, Guarded, Limits, Released};
 use self::kept::{Kept, SLOW_AFTER};
-use self::suspects::{Advance, Others, Suspects};
+use self::suspects::{Advance, CRASHES_MIN, Others, Suspects};
 use crate::Error;
 use crate::executor::TurnId;
 use crate::runtime::later;
@@ -97,8 +97,8 @@ pub(super) enum Step<T> {
 }
 
 impl<T> CrashGuard<T> {
-    /// `attempts` is the number of crashes allowed per record, and at least two: the first is shared with
-    /// every record that ran beside it. A member has up to `records_max` records in memory.
+    /// `attempts` is the number of crashes allowed per record, and at least [`CRASHES_MIN`].
+    /// A member has up to `records_max` records in memory.
     pub(super) fn new(
         attempts: u32,
         records_max: u64,
@@ -112,7 +112,7 @@ impl<T> CrashGuard<T> {
         // Checkpoints are usually far below their bound, which a very small store cannot afford.
         let checkpoints = (Checkpoint::BYTES_MAX * logs).min(progress_bytes_max.unwrap_or(0) / 8);
         let reserve = Marks::bytes_max(largest_marks, logs) + checkpoints;
-        let crashes_max = attempts.max(2);
+        let crashes_max = attempts.max(CRASHES_MIN);
         Self {
             limits: Limits { crashes_max, suspects_bytes_max, records_max, marks_heads: true },
             // A mark usually takes two or three bytes. The rest is for slow turns and suspects.

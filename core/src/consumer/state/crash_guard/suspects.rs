@@ -12,8 +12,11 @@ use crate::types::{Claim, PartitionId};
 pub(super) const EXCLUSION_MAX: Duration = Duration::from_secs(10);
 /// The longest that a running suspect keeps the next one waiting.
 pub(in crate::consumer::state) const ISOLATION_MAX: Duration = Duration::from_secs(64);
-/// The time that the suspects with one crash share. Most of them are healthy, and wait for those that hang.
-const FIRST_ROUND: Duration = Duration::from_secs(5);
+/// The time that all suspects with one crash share, and all with two. Many of them are healthy, and wait for those that
+/// hang.
+const SHARED_ROUNDS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
+/// A record shares its first crash and those of the shared rounds with others, so it is allowed one more.
+pub(super) const CRASHES_MIN: u32 = SHARED_ROUNDS.len() as u32 + 2;
 
 pub(super) struct Suspects<T> {
     /// Each with its crashes.
@@ -21,8 +24,8 @@ pub(super) struct Suspects<T> {
     phase: Phase<T>,
     exclusion: Exclusion,
     crashes_max: u32,
-    /// How many suspects with one crash were added since the queue was empty.
-    first_round: u32,
+    /// How many suspects of each shared round were added since the queue was empty.
+    added: [u32; SHARED_ROUNDS.len()],
     /// The last suspect has run for [`ISOLATION_MAX`] without a crash.
     outlasted: Option<TurnId>,
 }
@@ -87,7 +90,8 @@ pub(super) enum Advance<T> {
 impl<T> Suspects<T> {
     pub(super) const fn new(crashes_max: u32) -> Self {
         let (phase, exclusion) = (Phase::Idle, Exclusion::Unused);
-        Self { queue: Vec::new(), phase, exclusion, crashes_max, first_round: 0, outlasted: None }
+        let added = [0; SHARED_ROUNDS.len()];
+        Self { queue: Vec::new(), phase, exclusion, crashes_max, added, outlasted: None }
     }
 
     pub(super) const fn is_idle(&self) -> bool {
@@ -116,9 +120,11 @@ impl<T> Suspects<T> {
 
     pub(super) fn push(&mut self, suspect: Kept<T>, crashes: u32) {
         if self.queue.is_empty() {
-            self.first_round = 0;
+            self.added.fill(0);
         }
-        self.first_round += u32::from(crashes == 1);
+        if let Some(round) = shared_round(crashes) {
+            self.added[round] += 1;
+        }
         self.queue.push((suspect, crashes));
     }
 
@@ -217,17 +223,18 @@ impl<T> Suspects<T> {
         Advance::Commit { cleared: self.outlasted.take() }
     }
 
-    /// How long the next suspect waits for one with this many crashes: up to 1, then 4, 16 and 64 seconds. The last attempt
+    /// How long the next suspect waits for one with this many crashes: up to 1, 4, 16 and 64 seconds. The last attempt
     /// always gets the longest time, because a crash that it shared would give a healthy record to the policy.
     fn isolation(&self, crashes: u32) -> Duration {
         if crashes.saturating_add(1) >= self.crashes_max {
             return ISOLATION_MAX;
         }
-        if crashes == 1 {
-            return SLOW_AFTER.min(FIRST_ROUND / self.first_round.max(1));
-        }
         let factor = 4_u32.saturating_pow(crashes.saturating_sub(1));
-        SLOW_AFTER.saturating_mul(factor).min(ISOLATION_MAX)
+        let longest = SLOW_AFTER.saturating_mul(factor).min(ISOLATION_MAX);
+        match shared_round(crashes) {
+            Some(round) => longest.min(SHARED_ROUNDS[round] / self.added[round].max(1)),
+            None => longest,
+        }
     }
 
     /// Suspects with one crash run first, because most of them are healthy, and then the one with the most crashes.
@@ -286,4 +293,9 @@ impl<T> Suspects<T> {
             self.phase = Phase::Idle;
         }
     }
+}
+
+/// The index in [`SHARED_ROUNDS`] for a suspect with this many crashes.
+fn shared_round(crashes: u32) -> Option<usize> {
+    (crashes as usize).checked_sub(1).filter(|round| *round < SHARED_ROUNDS.len())
 }
