@@ -146,10 +146,10 @@ pub mod consumer {
     pub use procession_core::Json;
     pub use procession_core::{
         AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
-        ConsumerBuilder, Deliveries, Delivery, Drain, Failure, GroupCondition, GroupCounts,
-        GroupStatus, Handle, HeadRecord, Health, HealthProblem, MemberStatus, Order, OutOfRange,
-        Output, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary,
-        TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, Typed, TypedBatch,
+        ConsumerBuilder, Control, Deliveries, Delivery, Drain, Failure, GroupCondition,
+        GroupCounts, GroupStatus, Handle, HeadRecord, Health, HealthProblem, MemberStatus, Order,
+        OutOfRange, Output, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status,
+        Summary, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, Typed, TypedBatch,
         UNKEYED_GROUP, Unfinished, Usage, Warning, typed, typed_batch, typed_blocking,
     };
     // Documented in `executor`.

@@ -17,6 +17,7 @@
 
 mod codec;
 mod consumer;
+mod controls;
 mod dead_letter;
 mod error;
 mod executor;
@@ -58,6 +59,9 @@ pub use consumer::{
 };
 pub use consumer::{Lease, LeaseEnd, LeaseStatus, RegisteredWorker, WorkerRegistry, WorkerStatus};
 pub use consumer::{LiveSeek, LiveSkip, NotMoved, PartitionMove, SeekReport};
+pub use controls::Control;
+#[doc(hidden)]
+pub use controls::ControlStore;
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{

@@ -47,6 +47,7 @@ mod slots;
 mod status;
 #[cfg(all(feature = "memory", feature = "serde"))]
 mod status_json;
+mod stored_controls;
 mod stream;
 mod tenants;
 mod timeouts;

@@ -68,5 +68,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("reclaim", saw!(Event::Reclaimed)),
     ];
     let outputs = outputs.into_iter().filter(|_| scenario.has(Feature::Outputs));
-    noted.chain(seen).chain(outputs).collect()
+    let stored = scenario.has(Feature::StoredControls);
+    let stored = stored.then(|| ("stored pause", saw!(Event::StoredPause(..))));
+    noted.chain(seen).chain(outputs).chain(stored).collect()
 }

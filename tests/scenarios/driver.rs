@@ -13,12 +13,13 @@ use procession::{Error, Failure, HealthProblem, Log, Position, SeekTo};
 use procession_sim::Machine;
 use procession_tokio::Tokio;
 
+use crate::controls;
 use crate::history::{Event, Fault, Listed, Member};
 use crate::logs::Logs;
 use crate::member::{self, Running};
 use crate::operator::Operator;
 use crate::oracle::Model;
-use crate::scenario::{Command, Feature, Handling, Id, KEYS_MAX, Key, Scenario, Step, tenant_of};
+use crate::scenario::{Command, Feature, Handling, Id, Key, Scenario, Step};
 use crate::world::World;
 
 /// A step or a wait that takes this long is a stall. It exceeds every timeout of the library.
@@ -226,14 +227,13 @@ impl Driver {
 
     /// The tenant that is paused in place of a key.
     fn paused_tenant(&self, key: Option<Key>) -> Option<&'static str> {
-        let needs = [Feature::Tenants, Feature::TenantPauses];
-        key.filter(|_| needs.iter().all(|it| self.world.scenario.has(*it))).map(tenant_of)
+        self.world.scenario.paused_tenant(key?)
     }
 
     /// All that a pause of `key` pauses.
     fn paused_with(&self, key: Option<Key>) -> Vec<Option<Key>> {
-        let Some(tenant) = self.paused_tenant(key) else { return vec![key] };
-        (0..KEYS_MAX).filter(|key| tenant_of(*key) == tenant).map(Some).collect()
+        let Some(key) = key else { return vec![None] };
+        self.world.scenario.paused_with(key).into_iter().map(Some).collect()
     }
 
     async fn issue(&mut self, command: Command) {
@@ -264,6 +264,9 @@ impl Driver {
         for step in &self.world.scenario.steps {
             if let Step::Pause(key) = step {
                 self.resume(*key);
+            }
+            if let Step::Run(Command::Pause(key)) | Step::Race(Command::Pause(key)) = step {
+                controls::resume_at_end(&self.world, &self.logs, *key).await?;
             }
         }
         Ok(())
@@ -312,7 +315,8 @@ impl Driver {
 
     fn operator(&self) -> Operator {
         let handles = self.members.iter().map(|running| running.handle.clone()).collect();
-        Operator { world: Arc::clone(&self.world), logs: self.logs.clone(), handles }
+        let members = self.members.iter().map(|running| running.member).collect();
+        Operator { world: Arc::clone(&self.world), logs: self.logs.clone(), handles, members }
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> RemoteHandle<()> {

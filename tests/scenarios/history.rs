@@ -41,6 +41,9 @@ pub(crate) enum Event {
     Stopped(Member, Result<(), (ErrorKind, String)>),
     Paused(Member, Option<Key>),
     Resumed(Member, Option<Key>),
+    /// From now on, a stored pause holds for this member, or for all that start later.
+    StoredPause(Option<Member>, Key),
+    StoredResume(Key),
     Called(#[expect(dead_code, reason = "it is printed with the history")] Command),
     Returned(Reply),
     /// A call failed that has no reason to.
@@ -76,6 +79,8 @@ pub(crate) enum Reply {
     Unknown,
     Resized,
     Trimmed,
+    /// A control was stored.
+    Stored,
 }
 
 /// An entry of `Letters::show_all`.

@@ -156,6 +156,10 @@ impl Logs {
         };
         let partitions = scenario.partitions;
         let source = topic(name.clone(), partitions).growth_barrier(partitions).await?;
+        let controls = match scenario.has(Feature::StoredControls) {
+            true => Some(topic(format!("{name}-controls"), 1).await?),
+            false => None,
+        };
         Ok(Self {
             source: Arc::new(source.clone()),
             letters: Arc::new(topic(format!("{name}-letters"), 2).await?),
@@ -167,7 +171,10 @@ impl Logs {
             offsets: source.offsets(name.as_str()),
             overflow: None,
             file: None,
-            subscribe: Arc::new(move || source.subscribe(name.as_str())),
+            subscribe: Arc::new(move || match &controls {
+                Some(log) => source.subscribe(name.as_str()).controls(log.clone()),
+                None => source.subscribe(name.as_str()),
+            }),
         })
     }
 }

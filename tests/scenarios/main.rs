@@ -5,6 +5,7 @@
 
 #![cfg(unix)]
 
+mod controls;
 mod coverage;
 mod driver;
 mod history;
@@ -57,6 +58,15 @@ fn every_receipt_and_command_is_honoured_with_a_delay() {
 }
 
 #[test]
+fn stored_controls_are_obeyed_through_kills_and_rebalances() {
+    let seeds = seeds(0..40);
+    let is_sample = seeds.end - seeds.start >= 40;
+    let coverage =
+        check(seeds, |seed| Scenario::draw(seed, false).with_options().with_stored_controls());
+    assert!(coverage["stored pause"] > 0 || !is_sample, "{coverage:?}");
+}
+
+#[test]
 fn outputs_are_complete_ordered_and_under_exactly_once_unique() {
     let seeds = seeds(0..60);
     let is_sample = seeds.end - seeds.start >= 60;
@@ -102,21 +112,23 @@ fn seeds_that_found_rare_faults_pass() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn every_receipt_and_command_is_honoured_on_kafka() {
-    check(seeds(0..4), |seed| sometimes_delayed(Scenario::draw(seed, true).with_options()));
+    check(seeds(0..4), |seed| varied(Scenario::draw(seed, true).with_options()));
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 #[ignore = "needs scripts/postgres"]
 fn every_receipt_and_command_is_honoured_on_postgres() {
-    check_on_postgres(seeds(0..4), |seed| {
-        sometimes_delayed(Scenario::on_postgres(seed).with_options())
-    });
+    check_on_postgres(seeds(0..4), |seed| varied(Scenario::on_postgres(seed).with_options()));
 }
 
 #[cfg(any(feature = "kafka", feature = "postgres"))]
-fn sometimes_delayed(scenario: Scenario) -> Scenario {
-    if scenario.seed % 4 == 3 { scenario.with_delay() } else { scenario }
+fn varied(scenario: Scenario) -> Scenario {
+    match scenario.seed % 4 {
+        1 => scenario.with_stored_controls(),
+        3 => scenario.with_delay(),
+        _ => scenario,
+    }
 }
 
 #[cfg(feature = "postgres")]

@@ -9,7 +9,8 @@ use futures::future::join_all;
 use procession::offsets::{NotMoved, SeekReport, SkippedRecord};
 use procession::{Budget, Error, Handle, Letters, SeekTo, Want};
 
-use crate::history::{Event, Listed, Replays, Reply};
+use crate::controls;
+use crate::history::{Event, Listed, Member, Replays, Reply};
 use crate::logs::Logs;
 use crate::scenario::{Command, Feature, Id, Key};
 use crate::world::{World, decode, encode};
@@ -18,6 +19,8 @@ pub(crate) struct Operator {
     pub(crate) world: Arc<World>,
     pub(crate) logs: Logs,
     pub(crate) handles: Vec<Handle>,
+    /// The member of each handle.
+    pub(crate) members: Vec<Member>,
 }
 
 impl Operator {
@@ -122,6 +125,11 @@ impl Operator {
             Command::Resize(partitions) => {
                 self.logs.source.resize(partitions).await?;
                 Reply::Resized
+            }
+            Command::Pause(_) | Command::Resume(_) | Command::Limit(..) => {
+                let members: Vec<_> = self.members.iter().copied().zip(&self.handles).collect();
+                controls::store(&self.world, &self.logs, &members, command).await?;
+                Reply::Stored
             }
             Command::Trim => {
                 let Some(log) = &self.logs.file else { return Ok(nothing) };

@@ -20,6 +20,9 @@ pub(crate) struct Model<'a> {
     running: BTreeMap<Key, Member>,
     /// Each pause, with the keys that have started a turn since.
     pauses: BTreeMap<(Member, Option<Key>), BTreeSet<Key>>,
+    /// The stored pauses that a member must obey, or all that start later, and whether no turn may start: on
+    /// real threads, a worker may have taken one before the pause.
+    stored_pauses: BTreeMap<(Option<Member>, Key), bool>,
     released: BTreeSet<Key>,
     /// Their letters were discarded. Until the consumer has read that command, it may write more.
     discarded: BTreeSet<Key>,
@@ -87,6 +90,7 @@ impl<'a> Model<'a> {
             members: BTreeSet::new(),
             running: BTreeMap::new(),
             pauses: BTreeMap::new(),
+            stored_pauses: BTreeMap::new(),
             released: BTreeSet::new(),
             discarded: BTreeSet::new(),
             resized: false,
@@ -191,7 +195,12 @@ impl<'a> Model<'a> {
                     record.is_being_parked = matches!(event, Event::ParkedWhenFull(_));
                 }
             }
-            Event::Started(member) => _ = self.members.insert(*member),
+            Event::Started(member) => {
+                self.members.insert(*member);
+                let stored = self.stored_pauses.keys().filter(|(of, _)| of.is_none());
+                let keys: Vec<_> = stored.map(|(_, key)| *key).collect();
+                self.stored_pauses.extend(keys.into_iter().map(|key| ((Some(*member), key), true)));
+            }
             Event::Crashed(member) => {
                 self.members.remove(member);
                 self.running.retain(|_, owner| owner != member);
@@ -202,6 +211,10 @@ impl<'a> Model<'a> {
             Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
             Event::Paused(member, key) => _ = self.pauses.entry((*member, *key)).or_default(),
             Event::Resumed(member, key) => _ = self.pauses.remove(&(*member, *key)),
+            Event::StoredPause(member, key) => {
+                self.stored_pauses.entry((*member, *key)).or_insert(self.scenario.is_simulated());
+            }
+            Event::StoredResume(key) => self.stored_pauses.retain(|(_, it), _| it != key),
             Event::Returned(reply) => self.returned(reply),
             Event::Failed(error) => return Err(Fault::new("call failed", error)),
             Event::Receipt(..) | Event::Called(_) => {}
@@ -224,6 +237,14 @@ impl<'a> Model<'a> {
             if !started.insert(key) || self.scenario.is_simulated() {
                 return Err(Fault::new("ran while paused", format!("record {first} of key {key}")));
             }
+        }
+        if let Some(is_strict) = self.stored_pauses.get_mut(&(Some(member), key))
+            && std::mem::replace(is_strict, true)
+        {
+            return Err(Fault::new(
+                "ran despite a stored pause",
+                format!("record {first} of key {key}"),
+            ));
         }
         Ok(())
     }

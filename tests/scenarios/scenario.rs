@@ -58,6 +58,8 @@ pub(crate) enum Feature {
     Tenants,
     /// Pausing a key pauses its tenant.
     TenantPauses,
+    /// Operators store pauses and limits.
+    StoredControls,
     /// The handler postpones a record in place of failing transiently.
     Postpone,
     Filter,
@@ -132,6 +134,11 @@ pub(crate) enum Command {
     SeekBackMs(u64),
     Resize(u32),
     Trim,
+    /// Stores a pause of the key, or of its tenant.
+    Pause(Key),
+    Resume(Key),
+    /// Stores a concurrency for the key's tenant; 0 removes it.
+    Limit(Key, usize),
 }
 
 impl Scenario {
@@ -231,6 +238,44 @@ impl Scenario {
             self.steps.insert(at, step);
         }
         self
+    }
+
+    /// Adds stored controls among the steps, often followed by a change of the members.
+    pub(crate) fn with_stored_controls(mut self) -> Self {
+        let mut random = Rng::with_seed(self.seed ^ (23 << 32));
+        self.features.insert(Feature::StoredControls);
+        for _ in 0..if self.is_simulated() { random.u8(3..10) } else { 3 } {
+            let (at, key) = (random.usize(1..=self.steps.len()), random.u8(..5));
+            let command = match random.u8(..6) {
+                0..3 => Command::Pause(key),
+                3 if self.has(Feature::Tenants) => Command::Limit(key, random.usize(..3)),
+                _ => Command::Resume(key),
+            };
+            let mut steps =
+                vec![if random.bool() { Step::Race(command) } else { Step::Run(command) }];
+            steps.extend(match random.u8(..6) {
+                0 => &[Step::Crash, Step::Start][..],
+                1 => &[Step::StopAll, Step::Start],
+                2 => &[Step::Start, Step::Stop],
+                _ => &[],
+            });
+            self.steps.splice(at..at, steps);
+        }
+        let sent = self.steps.iter().filter(|it| matches!(it, Step::Send(..))).count() as Id;
+        self.steps.extend((0..5).map(|key| Step::Send(sent + Id::from(key), key, Handling::Works)));
+        self.steps.extend([Step::Start, Step::WaitMs(300)]);
+        self
+    }
+
+    /// All keys that a pause of `key` pauses.
+    pub(crate) fn paused_with(&self, key: Key) -> Vec<Key> {
+        let Some(tenant) = self.paused_tenant(key) else { return vec![key] };
+        (0..KEYS_MAX).filter(|key| tenant_of(*key) == tenant).collect()
+    }
+
+    /// The tenant that is paused in place of a key.
+    pub(crate) fn paused_tenant(&self, key: Key) -> Option<&'static str> {
+        (self.has(Feature::Tenants) && self.has(Feature::TenantPauses)).then(|| tenant_of(key))
     }
 
     /// Adds outputs and more crashes. Most such scenarios have no seeks, which excuse repeats and losses.

@@ -25,6 +25,7 @@
 
 mod api;
 mod append;
+mod controls;
 pub mod disk;
 mod errors;
 mod format;

@@ -8,12 +8,13 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 use procession_core::{
-    ClaimHistory, ConsumerBuilder, Error, ErrorKind, Key, Leaseholder, Log, LogId, MemberStatus,
-    OffsetStore, Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets,
-    TransactionalStore,
+    ClaimHistory, ConsumerBuilder, ControlStore, Error, ErrorKind, Key, Leaseholder, Log, LogId,
+    MemberStatus, OffsetStore, Partition, PartitionId, Position, Producer, Record,
+    SubscriptionOffsets, TransactionalStore,
 };
 use sqlx::PgConnection;
 
+use crate::controls::PostgresControls;
 use crate::db::Db;
 use crate::history::{Claims, Fence};
 use crate::holds::{self, Holds};
@@ -103,7 +104,8 @@ impl PostgresLog {
     /// whichever hosts they run.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let Handle { shared, home, members, lease, .. } = &*self.handle;
-        let seen = Arc::clone(shared);
+        let (name, seen) = (name.into(), Arc::clone(shared));
+        let controls = Arc::new(PostgresControls::new(Arc::clone(shared), Arc::clone(&name)));
         let claims = Arc::new(Claims::new(move || (seen.id, seen.tick())));
         let (source, of_source) = (self.clone(), Arc::clone(&claims));
         let builder = ConsumerBuilder::new(name, self.clone(), self.store().with_claims(&claims))
@@ -116,7 +118,7 @@ impl PostgresLog {
         });
         let membership = members.membership(*lease, Arc::clone(&claims));
         let history = ConsumerHistory { db: shared.db.clone(), home: home.clone(), claims };
-        builder.membership(membership).with_history(Arc::new(history))
+        builder.membership(membership).with_history(Arc::new(history)).with_control_store(controls)
     }
 
     pub(crate) fn with_fence(&self, fence: Fence) -> Self {
@@ -192,7 +194,7 @@ impl PostgresLog {
         Ok(names)
     }
 
-    /// Deletes the progress of a subscription, so that it no longer holds back retention.
+    /// Deletes the progress and the stored controls of a subscription, so that it no longer holds back retention.
     ///
     /// # Cancel safety
     /// If the future is dropped, some partitions may have lost their progress. The call can be repeated.
@@ -208,8 +210,12 @@ impl PostgresLog {
             let operation = format!("remove subscription {name:?} of log {:?}", info.name);
             return Err(Error::new(ErrorKind::NotFound, operation));
         }
+        let controls = PostgresControls::new(Arc::clone(&self.handle.shared), name.into());
         for key in &keys {
             store.forget(key).await?;
+        }
+        for control in controls.load().await?.keys() {
+            controls.put(control, None).await?;
         }
         Ok(())
     }

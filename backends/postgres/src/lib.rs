@@ -1,6 +1,7 @@
 //! PostgreSQL as a backend of procession: a log, an offset store and a membership on your own sqlx pool.
 
 mod api;
+mod controls;
 mod db;
 mod history;
 mod holds;

@@ -38,7 +38,8 @@ pub fn migrations() -> Vec<Migration> {
         "0004_plain_tables",
         "0005_histories",
         "0006_idle",
-        "0007_holds"
+        "0007_holds",
+        "0008_controls"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

@@ -72,7 +72,34 @@ impl TenantLimits {
         )
     }
 
-    pub(super) fn or(self, defaults: Self) -> Self {
+    /// The form in a stored control: `FIELD=VALUE` for each limit that is set, separated by spaces.
+    pub(crate) fn to_stored(self) -> String {
+        let Self { weight, concurrency, turns_per_second, burst } = self;
+        let fields = [
+            weight.map(|it| format!("weight={it}")),
+            concurrency.map(|it| format!("concurrency={it}")),
+            turns_per_second.map(|it| format!("turns_per_second={it}")),
+            burst.map(|it| format!("burst={it}")),
+        ];
+        fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    }
+
+    /// `None` if the text has an unknown field or a malformed value.
+    pub(crate) fn from_stored(text: &str) -> Option<Self> {
+        let mut limits = Self::new();
+        for field in text.split(' ') {
+            match field.split_once('=')? {
+                ("weight", value) => limits.weight = Some(value.parse().ok()?),
+                ("concurrency", value) => limits.concurrency = Some(value.parse().ok()?),
+                ("turns_per_second", value) => limits.turns_per_second = Some(value.parse().ok()?),
+                ("burst", value) => limits.burst = Some(value.parse().ok()?),
+                _ => return None,
+            }
+        }
+        Some(limits)
+    }
+
+    pub(crate) fn or(self, defaults: Self) -> Self {
         Self {
             weight: self.weight.or(defaults.weight),
             concurrency: self.concurrency.or(defaults.concurrency),

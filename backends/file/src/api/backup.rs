@@ -148,6 +148,7 @@ impl<'a> Backup<'a> {
         let extent =
             Extent { file: crate::progress::IMAGE_GENERATION, bytes: progress.len() as u64 };
         Checkpoint::of_progress(&self.folder, self.stream.log).write_synced(extent);
+        self.controls()?;
         let meta = self.stream.folder.at(META);
         let read = || read_whole(&*self.disk.open_read(&meta)?);
         let bytes = read().map_err(|e| system(OPERATION, &meta, e))?;
@@ -289,6 +290,18 @@ impl<'a> Backup<'a> {
             self.index(segment.id())?;
         }
         Ok((end - segment.start(), verified.ends))
+    }
+
+    /// Copies the stored controls of all subscriptions.
+    fn controls(&self) -> Result<(), Error> {
+        let from = &self.stream.folder;
+        let names = self.disk.list(&from.path).map_err(|e| system(OPERATION, &from.path, e))?;
+        for name in names.iter().filter(|name| name.starts_with(crate::controls::PREFIX)) {
+            let path = from.at(name);
+            let bytes = self.disk.open_read(&path).and_then(|file| read_whole(&*file));
+            self.write(&self.folder.at(name), &bytes.map_err(|e| system(OPERATION, &path, e))?)?;
+        }
+        Ok(())
     }
 
     /// Copies the index of a segment, if it has one: it is a cache, and checks itself.

@@ -79,6 +79,7 @@ use crate::worker::join_others;
 /// | `00000000000000000001.idx`, … | Offsets and keys of a sealed segment |
 /// | `spare.seg` | The next segment, preallocated. Small until the first segment is half full |
 /// | `progress.a`, `progress.b` | Progress of subscriptions, and the segments that retention removed. One is in use at a time |
+/// | `controls-…` | The [stored controls](procession_core::Handle::store_control) of a subscription, as text. They change by way of `.controls.new`, under `.controls.lock` |
 /// | `checkpoint` | How far the newest segment and the progress file are known to reach |
 /// | `clean-shutdown` | The state of the newest segment, from a clean close until the next open. Safe to delete |
 /// | `lock` | Locked by the writing process |

@@ -1,6 +1,7 @@
 //! The public handles, and the code that opens a log and wires its components together.
 
 pub(crate) mod backup;
+mod controls;
 pub(crate) mod file_reader;
 mod guests;
 pub(crate) mod handles;

@@ -8,6 +8,7 @@ use procession_core::{
     ConsumerBuilder, Error, ErrorKind, OffsetStore, Producer, SubscriptionOffsets,
 };
 
+use super::controls::FileControls;
 use super::guests::Guest;
 use super::log::{Backend, FileLog};
 use crate::append::enlist;
@@ -101,7 +102,11 @@ impl FileLog {
     /// [`LocalMembership`](procession_core::LocalMembership). That includes the consumers of other processes that
     /// [share](crate::OpenOptions::shared) the log.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        let builder = ConsumerBuilder::new(name, self.clone(), self.store()).own_stores(own_store);
+        let name = name.into();
+        let controls = Arc::new(FileControls::new(self, &name));
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store())
+            .own_stores(own_store)
+            .with_control_store(controls);
         match self.backend() {
             Backend::Local(log) => builder.membership(log.handles.membership.clone()),
             Backend::Shared(log) => builder.membership(log.membership()),
@@ -189,7 +194,7 @@ impl FileLog {
         self.store().request(|reply| ProgressRequest::Subscriptions(segments, ends, reply)).await
     }
 
-    /// Deletes all progress of a subscription in this log, so that it no longer pins segments. Its
+    /// Deletes all progress and stored controls of a subscription in this log, so that it no longer pins segments. Its
     /// epochs are kept, so earlier members stay fenced if the name is reused.
     ///
     /// # Durability
@@ -223,7 +228,9 @@ impl FileLog {
     }
 
     async fn remove(&self, name: Arc<str>, force: bool) -> Result<(), Error> {
-        self.store().request(|reply| ProgressRequest::Remove { name, force, reply }).await
+        let controls = FileControls::new(self, &name);
+        self.store().request(|reply| ProgressRequest::Remove { name, force, reply }).await?;
+        controls.remove().await
     }
 }
 

@@ -9,6 +9,7 @@ use procession_core::{Error, ErrorKind};
 
 use super::file::{Cached, Segment};
 use super::sizes::SegmentSizes;
+use crate::controls::ControlChanges;
 use crate::disk::{Disk, DiskFile, Kind, parent, read_full, read_whole, write_all, zero_fill};
 use crate::errors::{is_full, system};
 use crate::format::batch::BATCH_HEADER;
@@ -24,6 +25,7 @@ pub(crate) struct Folder {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(crate) segment_bytes: u64,
+    pub(crate) control_changes: ControlChanges,
     /// Held while the spare is created or taken.
     spare: Mutex<()>,
 }
@@ -38,7 +40,13 @@ pub(crate) enum Reuse {
 
 impl Folder {
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, segment_bytes: u64) -> Self {
-        Self { disk, path, segment_bytes, spare: Mutex::new(()) }
+        Self {
+            disk,
+            path,
+            segment_bytes,
+            control_changes: ControlChanges::default(),
+            spare: Mutex::new(()),
+        }
     }
 
     pub(crate) const fn sizes(&self) -> SegmentSizes {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use procession_core::{
-    Budget, ConsumerBuilder, Failure, GroupCondition, GroupKey, Handle, Log, Policy, Record,
-    SeekTo, TenantState,
+    Budget, ConsumerBuilder, Control, Failure, GroupCondition, GroupKey, Handle, Log, Policy,
+    Record, SeekTo, TenantState,
 };
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
@@ -174,4 +174,33 @@ async fn a_relay_keeps_the_order_while_another_process_resizes_its_target() {
     let seen = Seen::default();
     seen.consume(&operator);
     seen.expect(0..300).await;
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn stored_controls_reach_an_idle_member_and_end_with_their_subscription() {
+    let db = database().await;
+    let open = async |name| PostgresLog::open(&db.pool, name).await.unwrap();
+    let (log, app) = (open("orders").await, App::default());
+    let first = app.start(log.subscribe("billing"), |_| ());
+    let second = app.start(open("orders").await.subscribe("billing"), |_| ());
+    let unrelated = app.start(open("refunds").await.subscribe("billing"), |_| ());
+    let applies = async |count| second.stored_controls().unwrap().len() == count;
+    let keys = [GroupKey::from("it's \"hot\"\\"), GroupKey::from(vec![0, 0xff])];
+    for (count, key) in (1..).zip(&keys) {
+        assert!(first.store_control(Control::PauseGroup(key.clone())).await.unwrap());
+        eventually("the other member has the pause", async || applies(count).await).await;
+    }
+    first.store_control(Control::ResumeGroup(keys[1].clone())).await.unwrap();
+    eventually("the other member has the resume", async || applies(1).await).await;
+    assert_eq!(second.status().await.paused_groups, keys[..1]);
+    unrelated.refresh_controls().await.unwrap();
+    assert_eq!(unrelated.stored_controls(), Some(vec![]));
+
+    for handle in [first, second, unrelated] {
+        handle.shutdown().await;
+    }
+    assert_eq!(number(&db.pool, "SELECT count(*) FROM procession_log_controls").await, 1);
+    log.remove_subscription("billing").await.unwrap();
+    assert_eq!(number(&db.pool, "SELECT count(*) FROM procession_log_controls").await, 0);
 }

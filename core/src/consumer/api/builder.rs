@@ -1,5 +1,6 @@
 //! The settings of a consumer.
 
+mod controls;
 mod copies;
 mod external;
 mod finish;
@@ -77,6 +78,7 @@ pub struct ConsumerBuilder {
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
     progress_overflow: Option<Arc<dyn Log>>,
+    control_log: Option<Arc<dyn Log>>,
     following: Option<Following>,
     transactions: Option<OpenTransactions>,
     pub(super) options: Options,
@@ -113,6 +115,7 @@ impl ConsumerBuilder {
             membership: Arc::new(LocalMembership::new()),
             executor: None,
             progress_overflow: None,
+            control_log: None,
             options: Options::default(),
         }
     }
@@ -215,7 +218,7 @@ impl ConsumerBuilder {
     /// 2. After another crash, it runs the marked records one at a time, so that each further crash
     ///    is attributed to one record. A record that completes is cleared.
     /// 3. When a record has caused as many crashes as it has [attempts](Self::retry) (at least
-    ///    two), the policy applies without running it again. The first two crashes are not counted,
+    ///    four), the policy applies without running it again. The first two crashes are not counted,
     ///    because nothing was marked. [`Retry::unlimited`] and [`Retry::for_up_to`] count as 8
     ///    attempts.
     ///

@@ -2,12 +2,13 @@
 
 use super::handle::Handle;
 use crate::consumer::state::PauseTarget;
+use crate::controls::Control;
 use crate::types::{GroupKey, PartitionId};
 use crate::{Error, ErrorKind};
 
 /// # Live control
 ///
-/// These settings belong to this member and are not stored. They take effect at the call, also before
+/// These settings belong to this member; for all members, use [`store_control`](Self::store_control). They take effect at the call, also before
 /// the consumer runs, and do nothing once it has stopped.
 ///
 /// A pause starts no new turns, including retries and redrives. Turns that a worker has already taken
@@ -100,8 +101,13 @@ impl Handle {
             engine.request_commands();
         }
         let now = engine.runtime.now();
-        let changed =
-            engine.update(|state, effects| state.set_paused(target, paused, now, effects));
+        let changed = engine.update(|state, effects| match target {
+            PauseTarget::Group(key) => {
+                let control = if paused { Control::PauseGroup } else { Control::ResumeGroup };
+                state.set_own_control(&control(key.clone()), now, effects)
+            }
+            _ => state.set_paused(target, paused, now, effects),
+        });
         if changed {
             engine.notify_cancelled();
             let (subscription, event) =

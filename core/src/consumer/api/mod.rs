@@ -11,6 +11,7 @@ mod seek;
 #[cfg(feature = "tower")]
 mod service;
 mod status;
+mod stored_controls;
 mod stream;
 mod tenants;
 mod workers;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::consumer::engine::Engine;
+use crate::controls::Control;
 use crate::executor::TenantLimits;
 use crate::types::{GroupKey, TenantRule};
 use crate::{Error, ErrorKind};
@@ -114,7 +115,13 @@ impl Handle {
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
         let engine = self.with_tenants(operation)?;
-        engine.update(|state, effects| state.set_tenant_limits(tenant, limits, effects));
+        let now = engine.runtime.now();
+        engine.update(|state, effects| match tenant {
+            Some(it) => {
+                _ = state.set_own_control(&Control::LimitTenant(it.clone(), limits), now, effects)
+            }
+            None => state.set_tenant_limits(None, limits, effects),
+        });
         Ok(())
     }
 
@@ -125,8 +132,9 @@ impl Handle {
             engine.request_commands();
         }
         let now = engine.runtime.now();
-        let changed =
-            engine.update(|state, effects| state.set_tenant_paused(tenant, paused, now, effects));
+        let control = if paused { Control::PauseTenant } else { Control::ResumeTenant };
+        let control = control(tenant.clone());
+        let changed = engine.update(|state, effects| state.set_own_control(&control, now, effects));
         if changed {
             engine.notify_cancelled();
             let event = if paused { "paused" } else { "resumed" };

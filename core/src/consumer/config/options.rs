@@ -9,6 +9,7 @@ use super::breaker::CircuitBreaker;
 use super::hooks::Hooks;
 use super::policy::{Policies, Policy};
 use super::retry::Retry;
+use crate::controls::ControlStore;
 use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
 use crate::history::ClaimHistory;
@@ -102,6 +103,7 @@ pub(crate) struct Options {
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
     pub(crate) history: Option<Arc<dyn ClaimHistory>>,
+    pub(crate) controls: Option<Arc<dyn ControlStore>>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
     pub(crate) hooks: Hooks,
     pub(crate) observing: Observing,
@@ -159,6 +161,7 @@ impl Default for Options {
             exactly_once: false,
             transactions: None,
             history: None,
+            controls: None,
             has_inbox: false,
             forget: None,
             guest_of: Vec::new(),

@@ -14,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use self::rewind::Cause;
+use super::controls::refresh_for_claim;
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::growth::KnownPartitions;
 use super::wait::{retry, run_jobs, sleep};
@@ -72,6 +73,7 @@ pub(super) async fn claim(
     let (mut floor, mut earliest, mut start) = (Epoch::FIRST, None, None);
     let mut is_outdated = false;
     config.renames.note_source(log);
+    refresh_for_claim(&engine).await;
     loop {
         if !wanted() {
             // Raising the epoch now would fence the new owner.

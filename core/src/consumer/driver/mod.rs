@@ -6,6 +6,7 @@ mod barrier;
 mod catch_up;
 mod claim;
 mod commit;
+pub(super) mod controls;
 mod dead_letter;
 mod delay;
 mod each_log;
@@ -79,6 +80,7 @@ impl Driver {
                     delay::run(engine),
                     barrier::run(engine),
                     overflow::rewrite_loop(engine),
+                    controls::follow_loop(engine),
                     wake_up_loop(engine),
                     dead_letter::run(engine),
                     watchdog_loop(engine),
@@ -102,6 +104,7 @@ impl Driver {
         let engine = &self.engine;
         dead_letter::check_cleanup(engine)?;
         let resolve = async {
+            controls::load_at_start(engine).await?;
             known.load(engine).await;
             starts::resolve(engine).await
         };

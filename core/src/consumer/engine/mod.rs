@@ -52,6 +52,10 @@ pub(crate) struct Engine {
     pub(crate) lease_released: Arc<Signal>,
     pub(crate) completion: Arc<Completion>,
     pub(crate) excluded_time: ExcludedTime,
+    /// Counts the requests to load the stored controls.
+    pub(crate) control_requests: AtomicU64,
+    /// Held during a load. It has the number of requests that loads have served.
+    pub(crate) control_loads: futures::lock::Mutex<u64>,
     state: Mutex<State>,
     sources: Mutex<Sources>,
     workers: OnceLock<Box<[WorkerWaker]>>,
@@ -115,6 +119,8 @@ impl Engine {
             claimed: Signal::default(),
             lease_released,
             completion: Arc::default(),
+            control_requests: AtomicU64::new(0),
+            control_loads: futures::lock::Mutex::new(0),
             workers: OnceLock::new(),
             reader: AtomicWaker::new(),
             stopping: AtomicBool::new(false),

@@ -64,6 +64,7 @@ impl<'a> WarningFields<'a> {
             Warning::CatchUpWaits { .. } => plain("catch_up_waits"),
             Warning::ClaimWaits { .. } => plain("claim_waits"),
             Warning::StartWaits { .. } => plain("start_waits"),
+            Warning::ControlsUnread { .. } => plain("controls_unread"),
             Warning::MemberWaits { .. } => plain("member_waits"),
             Warning::LogRemoved { .. } => plain("log_removed"),
             Warning::PartitionsChanged { .. } => plain("partitions_changed"),

@@ -487,6 +487,13 @@ pub enum Warning {
         /// Its size limit.
         retain_bytes: Option<u64>,
     },
+    /// The [stored controls](crate::Handle::store_control) cannot be read, or one needs a newer release. A starting
+    /// member waits until it can read them, and a running one keeps those that it has. Reported once per cause.
+    #[non_exhaustive]
+    ControlsUnread {
+        /// The error.
+        error: String,
+    },
 }
 
 impl Warning {
@@ -531,6 +538,7 @@ impl Warning {
             | Self::GroupDominates { .. }
             | Self::CommitFailed { .. }
             | Self::StartWaits { .. }
+            | Self::ControlsUnread { .. }
             | Self::MemberWaits { .. }
             | Self::NoWorkers
             | Self::NothingAssigned
@@ -734,6 +742,9 @@ impl fmt::Display for Warning {
             }
             Self::StartWaits { error } => {
                 write!(f, "cannot resolve start offsets, retrying: {error}")
+            }
+            Self::ControlsUnread { error } => {
+                write!(f, "cannot read the stored pauses and limits: {error}")
             }
             Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
             Self::LettersRefused { log, error } => write!(

@@ -8,6 +8,7 @@ mod assignment;
 mod barriers;
 mod claimed;
 mod commit;
+mod controls;
 mod crash_guard;
 mod dead_letter;
 mod delay;

@@ -116,6 +116,10 @@ impl Service {
         Response::Failed { error: follows_failure(&self.stream) }
     }
 
+    pub(super) fn controls_may_have_changed(&self) {
+        self.stream.folder.control_changes.notify();
+    }
+
     /// The last segment, and the byte up to which it is synced.
     pub(super) fn synced(&self) -> (u64, u64) {
         self.stream.segments().last().map_or((0, 0), |last| (last.id(), last.end()))

@@ -225,6 +225,8 @@ impl Session {
             (_, Request::Append { append }) => return self.sequencer.push(id, append),
             (_, Request::Synced) => {
                 let (segment, byte) = service.synced();
+                // A client also sends this after it has stored a control.
+                service.controls_may_have_changed();
                 self.is_reading = true;
                 return self.wire.send(id, &Response::Synced { segment, byte });
             }

@@ -52,6 +52,7 @@ impl ConsumerBuilder {
         let bytes_max = self.options.progress_bytes_max;
         self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
         self.check_outputs()?;
+        self.resolve_controls()?;
         self.resolve_overflow()?;
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);

@@ -16,6 +16,7 @@ pub use worker::{LeaseStatus, WorkerStatus};
 use std::time::Duration;
 
 use super::summary::Summary;
+use crate::controls::Control;
 use crate::executor::{Stall, TenantCounts, TenantStatus};
 use crate::membership::MemberStatus;
 use crate::types::{GroupKey, Offset, PartitionId};
@@ -74,6 +75,8 @@ pub struct Status {
     pub tenant_counts: TenantCounts,
     /// Up to 100 of the tenants that are [paused](crate::Handle::pause_tenant), whether or not they have records.
     pub paused_tenants: Vec<GroupKey>,
+    /// The [stored controls](crate::Handle::store_control) that this member applies. `None` if it has no log for them.
+    pub controls: Option<Vec<Control>>,
 }
 
 /// A member's use of its limits.

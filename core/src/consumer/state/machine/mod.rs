@@ -19,6 +19,7 @@ mod selection;
 mod shutdown;
 mod stalls;
 mod status;
+mod stored_controls;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -39,6 +40,7 @@ use super::assignment::Assignment;
 use super::barriers::Barriers;
 use super::claimed::ClaimedProgress;
 use super::commit::CommitSchedule;
+use super::controls::Controls;
 use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
 use super::delay::Delay;
@@ -74,6 +76,7 @@ pub(crate) struct State {
     executor: Executor,
     assignment: Assignment<ClaimFuture>,
     admission: Admission,
+    controls: Controls,
     commits: CommitSchedule,
     claimed: ClaimedProgress,
     waits: Waits,
@@ -146,6 +149,7 @@ impl State {
             executor,
             assignment: Assignment::new(),
             admission: Admission::new(options),
+            controls: Controls::new(options.tenant_overrides.clone()),
             commits: CommitSchedule::default(),
             claimed: ClaimedProgress::default(),
             waits: Waits::default(),

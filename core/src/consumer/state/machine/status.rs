@@ -153,6 +153,7 @@ impl State {
                 .collect(),
             tenants,
             tenant_counts,
+            controls: self.stored_controls(),
             paused_tenants: paused_tenants.take(PAUSED_GROUPS_MAX).cloned().collect(),
         }
     }

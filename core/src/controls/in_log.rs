@@ -1,0 +1,86 @@
+//! Keeps controls in the first partition of a log.
+//!
+//! A record's key is the escaped name of the subscription, a space and the name of the entry. Its payload is the value,
+//! and a record without one removes the entry. So the log may be compacted, and shared by subscriptions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::ControlStore;
+use super::encoding::escape;
+use crate::dead_letter::{append_one, for_each};
+use crate::log::{Log, Position, Version};
+use crate::sync::{Mutex, lock};
+use crate::types::{Offset, Partition, Record, Stored};
+use crate::{Error, ErrorKind};
+
+const PARTITION: Partition = Partition::new(0);
+
+pub(crate) struct ControlLog {
+    log: Arc<dyn Log>,
+    prefix: String,
+    read: Mutex<Read>,
+}
+
+/// The entries as of an offset.
+#[derive(Clone, Default)]
+struct Read {
+    next: Offset,
+    entries: BTreeMap<String, String>,
+}
+
+impl ControlLog {
+    pub(crate) fn new(log: Arc<dyn Log>, subscription: &str) -> Self {
+        let prefix = format!("{} ", escape(subscription.as_bytes()));
+        Self { log, prefix, read: Mutex::default() }
+    }
+
+    async fn offset_at(&self, position: Position) -> Result<Offset, Error> {
+        self.log.end(PARTITION, position).await?.ok_or_else(|| {
+            Error::new(ErrorKind::NotFound, format!("read log \"{}\"", self.log.info().name))
+        })
+    }
+
+    fn apply(&self, entries: &mut BTreeMap<String, String>, stored: &Stored) {
+        let name = stored.key().and_then(|key| key.as_str()?.strip_prefix(&self.prefix));
+        let Some(name) = name else { return };
+        if stored.payload().is_empty() {
+            entries.remove(name);
+        } else {
+            entries.insert(name.to_owned(), String::from_utf8_lossy(stored.payload()).into_owned());
+        }
+    }
+}
+
+#[async_trait]
+impl ControlStore for ControlLog {
+    async fn load(&self) -> Result<BTreeMap<String, String>, Error> {
+        let end = self.offset_at(Position::End).await?;
+        let mut read = lock(&self.read).clone();
+        if read.next == end {
+            return Ok(read.entries);
+        }
+        if end < read.next {
+            // The log was recreated.
+            read = Read::default();
+        }
+        let from = read.next.max(self.offset_at(Position::Earliest).await?);
+        let apply = |stored| self.apply(&mut read.entries, &stored);
+        for_each(&*self.log, PARTITION, from, end, apply).await?;
+        *lock(&self.read) = Read { next: end, entries: read.entries.clone() };
+        Ok(read.entries)
+    }
+
+    async fn put(&self, name: &str, value: Option<&str>) -> Result<(), Error> {
+        let payload = value.map(|it| Bytes::copy_from_slice(it.as_bytes()));
+        let record = Record::new(format!("{}{name}", self.prefix), "").with_payload(payload);
+        append_one(&*self.log, PARTITION, record).await.map(drop)
+    }
+
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.log.changed(seen).await
+    }
+}

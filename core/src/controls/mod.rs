@@ -1,0 +1,91 @@
+//! Pauses and limits that are stored for a whole subscription.
+
+mod encoding;
+mod in_log;
+
+pub(crate) use encoding::{decode, encode};
+pub(crate) use in_log::ControlLog;
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use crate::Error;
+use crate::executor::TenantLimits;
+use crate::log::Version;
+use crate::types::GroupKey;
+
+/// A pause or a limit for all members of a subscription; see [`Handle::store_control`](crate::Handle::store_control).
+///
+/// It serializes as `{"kind": "pause_tenant", "name": "acme"}`, and `limit_tenant` also has `limits`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Control {
+    /// Pauses a key, like [`Handle::pause_group`](crate::Handle::pause_group).
+    PauseGroup(GroupKey),
+    /// Removes the stored pause of a key.
+    ResumeGroup(GroupKey),
+    /// Pauses a tenant, like [`Handle::pause_tenant`](crate::Handle::pause_tenant).
+    PauseTenant(GroupKey),
+    /// Removes the stored pause of a tenant.
+    ResumeTenant(GroupKey),
+    /// Replaces the stored limits of a tenant. Each limit that is set overrides that of the members' own settings.
+    /// [`TenantLimits::new`] removes them.
+    LimitTenant(GroupKey, TenantLimits),
+}
+
+impl Control {
+    pub(crate) const fn name(&self) -> &GroupKey {
+        let (Self::PauseGroup(name)
+        | Self::ResumeGroup(name)
+        | Self::PauseTenant(name)
+        | Self::ResumeTenant(name)
+        | Self::LimitTenant(name, _)) = self;
+        name
+    }
+
+    /// The control that removes this one.
+    pub(crate) fn removal(&self) -> Self {
+        let name = self.name().clone();
+        match self {
+            Self::PauseGroup(_) | Self::ResumeGroup(_) => Self::ResumeGroup(name),
+            Self::PauseTenant(_) | Self::ResumeTenant(_) => Self::ResumeTenant(name),
+            Self::LimitTenant(..) => Self::LimitTenant(name, TenantLimits::new()),
+        }
+    }
+}
+
+#[cfg(feature = "serde")]
+impl serde::Serialize for Control {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeMap;
+
+        let kind = match self {
+            Self::PauseGroup(_) => "pause_group",
+            Self::ResumeGroup(_) => "resume_group",
+            Self::PauseTenant(_) => "pause_tenant",
+            Self::ResumeTenant(_) => "resume_tenant",
+            Self::LimitTenant(..) => "limit_tenant",
+        };
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("kind", kind)?;
+        map.serialize_entry("name", self.name())?;
+        if let Self::LimitTenant(_, limits) = self {
+            map.serialize_entry("limits", limits)?;
+        }
+        map.end()
+    }
+}
+
+/// Keeps a small map for one subscription. Its names and values are printable ASCII. Not a public API.
+#[async_trait]
+pub trait ControlStore: Send + Sync {
+    /// The map, with every change that was stored before the call.
+    async fn load(&self) -> Result<BTreeMap<String, String>, Error>;
+
+    /// Durably sets or removes one entry, and leaves the others alone.
+    async fn put(&self, name: &str, value: Option<&str>) -> Result<(), Error>;
+
+    /// Like [`Log::changed`](crate::Log::changed). It may return although the map has not changed.
+    async fn changed(&self, seen: Version) -> Result<Version, Error>;
+}
