@@ -4,12 +4,13 @@ use std::fmt;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
-use axum::Router;
+use axum::{Extension, Router};
 use procession_core::{Error, ErrorKind, Handle};
 
 use crate::access::Access;
 use crate::api::outbox::Tables;
 use crate::consumers::Consumers;
+use crate::health::ReadyChecks;
 use crate::peers::Forwarder;
 use crate::prometheus::{self, Render};
 use crate::routes::{self, OnAction};
@@ -41,6 +42,7 @@ pub struct Admin {
     open_reads: bool,
     render: Option<Render>,
     on_action: Option<OnAction>,
+    ready_checks: ReadyChecks,
 }
 
 impl Admin {
@@ -158,6 +160,16 @@ impl Admin {
         self
     }
 
+    /// Adds a condition to `/health/ready`, for a dependency that the consumers' own health does not cover. May be
+    /// called repeatedly. The check must not block, and anyone who can reach the route sees its error.
+    pub fn ready_check(
+        mut self,
+        check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.ready_checks.0.push(Arc::new(check));
+        self
+    }
+
     /// Returns the routes, to mount under any prefix of an axum application.
     ///
     /// A router cannot know its address, so only the health routes are open. The others need the
@@ -221,6 +233,7 @@ impl Admin {
     fn routes(self, forwarder: &Arc<Forwarder>, access: Access) -> Router {
         let render = self.render.or_else(prometheus::default_render);
         routes::router(forwarder, self.tables, access, render, self.on_action)
+            .layer(Extension(self.ready_checks))
     }
 }
 
