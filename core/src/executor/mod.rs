@@ -1,24 +1,29 @@
 //! Decides which records may run: the executor contract and its default implementation.
 
 mod chains;
+mod circuit;
 mod explain;
 mod hold;
 mod lag;
 mod order;
 mod overview;
+mod rate;
 mod tenant;
+mod timeline;
 mod turn;
 mod window;
 
-pub(crate) use chains::TenantFailure;
 pub use chains::{Chains, ChainsOptions};
+pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules};
 pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
 pub use hold::Hold;
 pub(crate) use lag::LagEvent;
 pub use order::Order;
 pub(crate) use overview::{ClaimOverview, Overview};
+pub(crate) use rate::{RateLimiter, Spacing};
 pub(crate) use tenant::TenantOptions;
 pub use tenant::{TenantCounts, TenantLimits, TenantState, TenantStatus};
+pub(crate) use timeline::Timeline;
 pub(crate) use turn::Singly;
 pub use turn::{Scope, Turn, TurnId};
 pub use window::OffsetWindow;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::time::Duration;
 
+use super::circuit::CircuitRules;
 use crate::types::{GroupKey, TenantRule};
 
 /// The weight and the limits of a [tenant](crate::ConsumerBuilder::tenant). They apply to each member separately.
@@ -115,8 +115,7 @@ pub(crate) struct TenantOptions {
     pub(crate) rule: TenantRule,
     pub(crate) defaults: TenantLimits,
     pub(crate) overrides: HashMap<GroupKey, TenantLimits>,
-    /// The failing groups that open a tenant's circuit breaker, and the interval between its probes.
-    pub(crate) breaker: Option<(usize, Duration)>,
+    pub(crate) breaker: Option<CircuitRules>,
 }
 
 /// The state of a [tenant](crate::ConsumerBuilder::tenant) in one member.

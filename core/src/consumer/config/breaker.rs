@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::executor::{CircuitRules, Timeline};
+
 /// Stops a consumer from spending attempts while a dependency of its handler is down.
 ///
 /// | State | Turns | Transient failures | Ends when |
@@ -66,5 +68,9 @@ impl CircuitBreaker {
     pub const fn probe_every(mut self, interval: Duration) -> Self {
         self.probe_every = interval;
         self
+    }
+
+    pub(crate) fn rules(self) -> CircuitRules {
+        CircuitRules { min_groups: self.min_groups, probe_every: Timeline::span(self.probe_every) }
     }
 }

@@ -222,7 +222,7 @@ impl Options {
             rule: self.tenant.clone()?,
             defaults: self.tenant_limits,
             overrides: self.tenant_overrides.clone(),
-            breaker: self.circuit_breaker.map(|it| (it.min_groups, it.probe_every)),
+            breaker: self.circuit_breaker.map(CircuitBreaker::rules),
         })
     }
 

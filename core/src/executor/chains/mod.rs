@@ -33,7 +33,6 @@ mod wait;
 mod watermark;
 
 pub use options::ChainsOptions;
-pub(crate) use tenants::TenantFailure;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;

@@ -1,55 +1,9 @@
-//! Compact timestamps and the timer heap.
+//! The timer heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::time::{Duration, Instant};
 
-/// Nanoseconds since the first time that the executor saw; earlier times count as 0. Half the size
-/// of an [`Instant`], with a range of 500 years.
-pub(super) type Nanos = u64;
-
-/// Converts between [`Instant`] and [`Nanos`], and keeps the latest time seen.
-#[derive(Debug, Default)]
-pub(super) struct Timeline {
-    base: Option<Instant>,
-    now: Nanos,
-    /// Caches the last conversion: callers pass the same time to many calls.
-    last: Option<(Instant, Nanos)>,
-}
-
-impl Timeline {
-    #[inline]
-    pub(super) fn observe(&mut self, now: Instant) -> Nanos {
-        if let Some((last, nanos)) = self.last
-            && last == now
-        {
-            return nanos;
-        }
-        let nanos = self.nanos(now);
-        self.now = self.now.max(nanos);
-        self.last = Some((now, nanos));
-        nanos
-    }
-
-    /// The latest time seen, for calls without a `now` argument.
-    pub(super) const fn now(&self) -> Nanos {
-        self.now
-    }
-
-    pub(super) fn nanos(&mut self, at: Instant) -> Nanos {
-        let base = *self.base.get_or_insert(at);
-        at.saturating_duration_since(base).as_nanos().try_into().unwrap_or(Nanos::MAX)
-    }
-
-    /// Converts a duration, saturating.
-    pub(super) fn span(of: Duration) -> Nanos {
-        of.as_nanos().try_into().unwrap_or(Nanos::MAX)
-    }
-
-    pub(super) fn instant(&self, at: Nanos) -> Option<Instant> {
-        self.base.and_then(|base| base.checked_add(Duration::from_nanos(at)))
-    }
-}
+pub(super) use crate::executor::timeline::{Nanos, Timeline};
 
 /// A min-heap of deadlines, with at most one live timer per chain.
 ///

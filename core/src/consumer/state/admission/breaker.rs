@@ -1,46 +1,40 @@
-//! The state of the circuit breaker. [`CircuitBreaker`] describes its behaviour.
+//! The consumer's [`Circuit`], with the turns that wait for it and the records that it has excused.
 
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::time::{Duration, Instant};
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Instant;
 
 use super::probes::{Near, Place, Probes, place_of};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
-use crate::executor::{Scope, Turn, TurnId};
-use crate::failure::{Failure, truncate};
-use crate::runtime::later;
-use crate::types::{Claim, GroupKey, LogId, Offset, Partition, PartitionId};
+use crate::executor::{Circuit, CircuitFailure, CircuitRules, Timeline, Turn, TurnId};
+use crate::failure::Failure;
+use crate::types::{Claim, GroupKey, Offset};
 
-/// Two successes this far apart close the breaker, so that it also closes under light traffic.
-const RECOVERY: Duration = Duration::from_secs(5);
 /// With tenants, it takes this many times `min_groups` failing tenants. Fewer are probed each by itself.
 const TENANTS_FACTOR: usize = 10;
-const ERROR_BYTES_MAX: usize = 1024;
 
 pub(super) struct Breaker {
-    config: CircuitBreaker,
-    /// Distinct groups whose record failed for the first time. Each success removes the oldest.
-    evidence: VecDeque<Scope>,
+    rules: CircuitRules,
+    circuit: Circuit,
+    time: Timeline,
     /// Records that failed without spending an attempt, until their next turn starts.
     excused: HashSet<(Claim, Offset)>,
     /// The running turns of such records.
     retrying: HashSet<TurnId>,
-    open: Option<Open>,
+    search: Search,
     waiting: Probes,
 }
 
-struct Open {
-    next_probe: Instant,
+/// Empty while the circuit is closed.
+#[derive(Default)]
+struct Search {
     /// Probes that are back in the executor, and may start when it yields them.
     chosen: HashSet<(Claim, Offset)>,
     /// The running probes.
     running: HashMap<TurnId, Place>,
-    /// Probes that may be chosen without waiting for `next_probe`.
-    permits: Vec<Near>,
-    successes: usize,
-    first_success: Option<Instant>,
-    /// The latest failure.
-    error: String,
+    /// Where to look for each probe that a success has allowed.
+    near: Vec<Near>,
 }
 
 /// What a transient failure means.
@@ -65,28 +59,27 @@ pub(crate) enum Probe {
 impl Breaker {
     pub(super) fn new(config: CircuitBreaker) -> Self {
         Self {
-            config,
-            evidence: VecDeque::new(),
+            rules: config.rules(),
+            circuit: Circuit::default(),
+            time: Timeline::default(),
             excused: HashSet::new(),
             retrying: HashSet::new(),
-            open: None,
+            search: Search::default(),
             waiting: Probes::default(),
         }
     }
 
     pub(super) const fn is_open(&self) -> bool {
-        self.open.is_some()
+        self.circuit.is_open()
     }
 
     /// The latest failure, while it is open.
     pub(super) fn error(&self) -> Option<&str> {
-        self.open.as_ref().map(|open| open.error.as_str())
+        self.circuit.error()
     }
 
     pub(super) fn set_error(&mut self, error: &str) {
-        if let Some(open) = &mut self.open {
-            truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
-        }
+        self.circuit.set_error(error);
     }
 
     /// Whether the transient failure of the record at `offset` counts towards opening a breaker.
@@ -99,7 +92,7 @@ impl Breaker {
 
     /// Whether so many tenants fail that their failures are no attempts.
     pub(super) fn do_many_fail(&self) -> bool {
-        self.is_open() || self.evidence.len() >= self.config.min_groups
+        self.is_open() || self.circuit.failing_groups() >= self.rules.min_groups
     }
 
     /// The failure of this record was no attempt.
@@ -122,44 +115,26 @@ impl Breaker {
         failure: &Failure,
         now: Instant,
     ) -> Blame {
-        let record = (running.claim, offset);
-        if self.is_open() {
-            self.excused.insert(record);
-            return Blame::Outage;
+        let mut hasher = DefaultHasher::new();
+        match (tenant, &running.group) {
+            (Some(tenant), _) => tenant.hash(&mut hasher),
+            (None, Some(group)) => (running.claim.partition, group).hash(&mut hasher),
+            // Records without a key are counted one by one.
+            (None, None) => (running.claim.partition, offset).hash(&mut hasher),
         }
-        let unavailable = failure.is_unavailable() && tenant.is_none();
-        let scope = match tenant {
-            Some(tenant) => {
-                Scope::new(PartitionId::new(LogId::new(0), Partition::new(0)), tenant.clone())
-            }
-            None => Scope {
-                partition: running.claim.partition,
-                key: running.group.as_ref().map(GroupKey::detached),
-            },
+        let failure = CircuitFailure {
+            evidence: self.is_evidence(running, offset, failure).then(|| hasher.finish()),
+            is_unavailable: failure.is_unavailable() && tenant.is_none(),
+            ..CircuitFailure::default()
         };
-        // Records without a key are counted one by one.
-        if self.is_evidence(running, offset, failure)
-            && (scope.key.is_none() || !self.evidence.contains(&scope))
-        {
-            self.evidence.push_back(scope);
-        }
-        let needed = self.config.min_groups * if tenant.is_some() { TENANTS_FACTOR } else { 1 };
-        if !unavailable && self.evidence.len() < needed {
+        let min_groups = self.rules.min_groups * if tenant.is_some() { TENANTS_FACTOR } else { 1 };
+        let (rules, was_open) = (CircuitRules { min_groups, ..self.rules }, self.is_open());
+        self.circuit.failed(failure, rules, self.time.observe(now));
+        if !self.is_open() {
             return Blame::Record;
         }
-        self.evidence.clear();
-        self.excused.insert(record);
-        let next_probe = later(now, self.config.probe_every);
-        self.open = Some(Open {
-            next_probe,
-            chosen: HashSet::new(),
-            running: HashMap::new(),
-            permits: Vec::new(),
-            successes: 0,
-            first_success: None,
-            error: String::new(),
-        });
-        Blame::NewOutage
+        self.excuse((running.claim, offset));
+        if was_open { Blame::Outage } else { Blame::NewOutage }
     }
 
     /// A turn has succeeded. Returns true if that closed the breaker.
@@ -170,21 +145,22 @@ impl Breaker {
         tenants_wait: impl FnOnce() -> bool,
         now: Instant,
     ) -> bool {
-        let Some(open) = &mut self.open else {
-            self.evidence.pop_front();
-            return false;
-        };
-        open.successes += 1;
-        let recovered = open.successes >= concurrency
-            || now.saturating_duration_since(*open.first_success.get_or_insert(now)) >= RECOVERY
-            || (self.waiting.is_empty() && !tenants_wait());
-        self.open.take_if(|_| recovered).is_some()
+        if !self.is_open() {
+            // A closed circuit does not need the time.
+            return self.circuit.succeeded(0, 0);
+        }
+        let enough = if self.waiting.is_empty() && !tenants_wait() { 0 } else { concurrency };
+        let closed = self.circuit.succeeded(enough, self.time.observe(now));
+        if closed {
+            self.search = Search::default();
+        }
+        closed
     }
 
     /// Whether the breaker is closed, or has chosen this turn as a probe.
     #[inline]
     pub(super) fn admits(&mut self, turn: &Turn) -> bool {
-        self.open.as_mut().is_none_or(|open| open.chosen.remove(&(turn.claim(), turn.offset())))
+        !self.is_open() || self.search.chosen.remove(&(turn.claim(), turn.offset()))
     }
 
     /// Keeps a turn until it is chosen as a probe. Those that have run before come last.
@@ -200,19 +176,20 @@ impl Breaker {
     }
 
     pub(super) fn probe(&mut self, now: Instant) -> Probe {
-        let Some(open) = self.open.as_mut().filter(|_| !self.waiting.is_empty()) else {
+        if !self.is_open() || self.waiting.is_empty() {
             return Probe::Wait(None);
-        };
-        let turn = if let Some(near) = open.permits.pop() {
-            self.waiting.take_near(near)
-        } else if now < open.next_probe {
-            return Probe::Wait(Some(open.next_probe));
-        } else {
-            open.next_probe = later(now, self.config.probe_every);
-            self.waiting.take_timed()
+        }
+        let (now, not_before) = (self.time.observe(now), self.circuit.not_before());
+        if now < not_before {
+            return Probe::Wait(self.time.instant(not_before));
+        }
+        self.circuit.started(now);
+        let turn = match self.search.near.pop() {
+            Some(near) => self.waiting.take_near(near),
+            None => self.waiting.take_timed(),
         };
         let Some(turn) = turn else { return Probe::Wait(None) };
-        open.chosen.insert((turn.claim(), turn.offset()));
+        self.search.chosen.insert((turn.claim(), turn.offset()));
         Probe::Chosen(turn)
     }
 
@@ -225,8 +202,8 @@ impl Breaker {
         if !self.excused.is_empty() && self.excused.remove(&(turn.claim(), turn.offset())) {
             self.retrying.insert(turn.id());
         }
-        if let Some(open) = &mut self.open {
-            open.running.insert(turn.id(), place_of(turn));
+        if self.is_open() {
+            self.search.running.insert(turn.id(), place_of(turn));
         }
     }
 
@@ -235,12 +212,11 @@ impl Breaker {
         if !self.retrying.is_empty() {
             self.retrying.remove(&id);
         }
-        if let Some(open) = &mut self.open {
-            let place = open.running.remove(&id);
+        if self.is_open() {
+            let place = self.search.running.remove(&id);
             if succeeded {
-                // As in TCP slow start, the number of running turns doubles while they succeed.
                 let sides = |place| [Near::Below(place), Near::Above(place)];
-                open.permits.extend(place.map_or([Near::Anywhere; 2], sides));
+                self.search.near.extend(place.map_or([Near::Anywhere; 2], sides));
             }
         }
     }
@@ -252,6 +228,8 @@ impl Breaker {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::consumer::state::fixtures::turn;
 

@@ -3,21 +3,18 @@
 mod breaker;
 mod pauses;
 mod probes;
-mod rate;
 
 pub(crate) use breaker::{Blame, Probe};
 pub(crate) use pauses::PauseTarget;
 
-use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use self::breaker::Breaker;
 use self::pauses::Pauses;
-use self::rate::RateLimiter;
 use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Scope, Turn, TurnId};
+use crate::executor::{RateLimiter, Scope, Spacing, Timeline, Turn, TurnId};
 use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId};
@@ -27,12 +24,15 @@ use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId};
 const WRITES_MAX: usize = 2048;
 /// After this long at that limit turns start anyway, so that an unresponsive log does not stop healthy groups.
 const WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Unused rate accumulates for this long, which bounds a burst.
+const BURST: Duration = Duration::from_millis(100);
 
 pub(crate) struct Admission {
     concurrency: usize,
     /// A second limit, from a resource that other consumers share.
     concurrency_cap: usize,
     rate: Option<RateLimiter>,
+    time: Timeline,
     pauses: Pauses,
     /// The deferred turns of paused partitions and groups.
     paused_turns: Vec<Turn>,
@@ -50,7 +50,8 @@ impl Admission {
         Self {
             concurrency: options.concurrency,
             concurrency_cap: usize::MAX,
-            rate: options.turns_per_second.and_then(NonZeroU32::new).map(RateLimiter::new),
+            rate: options.turns_per_second.and_then(rate_limiter),
+            time: Timeline::default(),
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
             breaker: options.circuit_breaker.map(Breaker::new),
@@ -77,10 +78,9 @@ impl Admission {
     }
 
     pub(crate) fn set_rate(&mut self, turns_per_second: Option<u32>) {
-        let rate = turns_per_second.and_then(NonZeroU32::new).map(RateLimiter::new);
+        let rate = turns_per_second.and_then(rate_limiter);
         // A new limiter allows a burst, so setting the same rate repeatedly must keep the old one.
-        if rate.as_ref().map(RateLimiter::interval) != self.rate.as_ref().map(RateLimiter::interval)
-        {
+        if rate.as_ref().map(RateLimiter::spacing) != self.rate.as_ref().map(RateLimiter::spacing) {
             self.rate = rate;
         }
     }
@@ -228,7 +228,11 @@ impl Admission {
     /// Until when no turn may start. `writes` counts the turns being written to dead-letter logs.
     #[inline]
     pub(super) fn closed_until(&mut self, now: Instant, writes: usize) -> Option<Instant> {
-        self.rate.as_ref().and_then(|rate| rate.not_before(now)).or_else(|| {
+        let rate_allows_at = self.rate.as_ref().and_then(|rate| {
+            let at = rate.not_before();
+            if at > self.time.observe(now) { self.time.instant(at) } else { None }
+        });
+        rate_allows_at.or_else(|| {
             if writes < WRITES_MAX {
                 self.congested_since = None;
                 return None;
@@ -244,7 +248,7 @@ impl Admission {
             breaker.started(turn);
         }
         if let Some(rate) = &mut self.rate {
-            rate.acquire(now);
+            rate.started(self.time.observe(now));
         }
     }
 
@@ -264,6 +268,11 @@ impl Admission {
     pub(crate) const fn clear_wake_up(&mut self) {
         self.wake_at = None;
     }
+}
+
+fn rate_limiter(turns_per_second: u32) -> Option<RateLimiter> {
+    let interval = Duration::from_secs(1).checked_div(turns_per_second)?;
+    Some(RateLimiter::new(Spacing::new(Timeline::span(interval), Timeline::span(BURST))))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::Blame;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, Scope, TenantFailure, TenantLimits, Turn};
+use crate::executor::{Chains, CircuitFailure, Scope, TenantLimits, Turn};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::{GroupCursor, GroupKey, Offset, Progress};
@@ -94,7 +94,7 @@ impl State {
             .map_or_else(|| offset.get(), |key| GroupCursor::hash(Some(key.as_ref())));
         let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
         let (is_unavailable, is_common) = (failure.is_unavailable(), self.admission.do_many_fail());
-        let failure = TenantFailure { evidence, is_unavailable, is_common, is_last, error };
+        let failure = CircuitFailure { evidence, is_unavailable, is_common, is_last, error };
         match chains.tenant_turn_failed(running.id, failure, now) {
             None => (None, Blame::Record),
             Some((tenant, true, true)) => (Some(tenant), Blame::Outage),

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
+use super::Tenants;
 use super::outage::Outage;
 use super::share::average;
-use super::{TenantFailure, Tenants};
 use crate::executor::chains::Chains;
-use crate::executor::chains::timers::Timeline;
-use crate::executor::{Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId};
+use crate::executor::{
+    CircuitFailure, Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId,
+};
 use crate::types::{GroupKey, TenantRule};
 
 impl Chains {
@@ -53,7 +54,7 @@ impl Chains {
     pub(crate) fn set_outage(&mut self, is_open: bool, now: Instant) {
         let Some(tenants) = self.tenants_at(now) else { return };
         let breaker = tenants.options.breaker.filter(|_| is_open);
-        tenants.outage = breaker.map(|(_, every)| Outage::new(Timeline::span(every), tenants.now));
+        tenants.outage = breaker.map(|rules| Outage::new(rules.probe_every, tenants.now));
         tenants.reconfigure(None);
     }
 
@@ -119,17 +120,16 @@ impl Chains {
     pub(crate) fn tenant_turn_failed(
         &mut self,
         turn: TurnId,
-        failure: TenantFailure<'_>,
+        failure: CircuitFailure<'_>,
         now: Instant,
     ) -> Option<(GroupKey, bool, bool)> {
         let tenants = self.tenants.as_mut()?;
         tenants.advance(self.time.observe(now));
-        let ((id, _), (min_groups, every)) =
-            (*tenants.running.get(&turn)?, tenants.options.breaker?);
+        let ((id, _), rules) = (*tenants.running.get(&turn)?, tenants.options.breaker?);
         tenants.failed.extend((!turn.is_redrive()).then(|| self.turns.chain(turn.index)));
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
-        tenant.circuit.failed(failure, (min_groups, Timeline::span(every)), tenants.now);
+        tenant.circuit.failed(failure, rules, tenants.now);
         let result = (tenant.name.clone(), was_open, tenant.circuit.is_open());
         tenants.update(id);
         Some(result)

@@ -5,23 +5,19 @@
 //!
 //! A turn counts only once the consumer reports that it starts, because the consumer may keep or finish it instead.
 
-mod circuit;
 mod control;
 mod outage;
 mod share;
 
-pub(crate) use circuit::TenantFailure;
-
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
-use self::circuit::Circuit;
 use self::outage::Outage;
 use self::share::{Share, Usage};
 use super::chain::ChainTable;
 use super::entries::NIL;
 use super::ready::{Ready, Work};
 use super::timers::Nanos;
-use crate::executor::{TenantLimits, TenantOptions, TenantState, Turn, TurnId};
+use crate::executor::{Circuit, TenantLimits, TenantOptions, TenantState, Turn, TurnId};
 use crate::types::{GroupKey, Offset, TenantRule};
 
 /// The rank of a tenant that waits for a shared probe. They come last, in rotation.

@@ -1,7 +1,7 @@
 //! Accounts for the worker time and the rate that one tenant uses.
 
-use crate::executor::TenantLimits;
 use crate::executor::chains::timers::Nanos;
+use crate::executor::{RateLimiter, Spacing, TenantLimits};
 
 /// Worker time divided by weight. The tenant with the least runs next.
 pub(super) type Usage = u128;
@@ -21,13 +21,13 @@ pub(super) struct Share {
     used_at: Nanos,
     /// The recent duration of its turns. Running turns are charged this in advance.
     estimate: Nanos,
-    /// The theoretical arrival time of its next turn, as in the generic cell rate algorithm.
-    due: Nanos,
+    rate: RateLimiter,
 }
 
 impl Share {
     pub(super) fn new(limits: TenantLimits, estimate: Nanos) -> Self {
-        Self { limits, estimate: estimate.max(TURN_MIN), ..Self::default() }
+        let rate = RateLimiter::new(spacing(limits));
+        Self { limits, rate, estimate: estimate.max(TURN_MIN), ..Self::default() }
     }
 
     pub(super) const fn limits(&self) -> TenantLimits {
@@ -37,9 +37,7 @@ impl Share {
     pub(super) fn set_limits(&mut self, limits: TenantLimits, now: Nanos) {
         self.charge(now);
         self.limits = limits;
-        // A wait that the old rate has caused must not outlast it.
-        let (interval, burst) = self.rate();
-        self.due = self.due.min(now.saturating_add(interval * burst));
+        self.rate.set_spacing(spacing(limits), now);
     }
 
     pub(super) const fn running(&self) -> usize {
@@ -58,14 +56,13 @@ impl Share {
     }
 
     /// When the rate allows the next turn.
-    pub(super) fn not_before(&self) -> Nanos {
-        let (interval, burst) = self.rate();
-        self.due.saturating_sub(interval * (burst - 1))
+    pub(super) const fn not_before(&self) -> Nanos {
+        self.rate.not_before()
     }
 
     /// From then on, a new tenant would be allowed no more turns than this one.
     pub(super) const fn rested_at(&self) -> Nanos {
-        self.due
+        self.rate.rested_at()
     }
 
     /// Its place among the tenants. It is raised to `floor`, so that idle time earns nothing.
@@ -78,7 +75,7 @@ impl Share {
     pub(super) fn started(&mut self, now: Nanos) {
         self.charge(now);
         self.running += 1;
-        self.due = self.due.max(now).saturating_add(self.rate().0);
+        self.rate.started(now);
     }
 
     pub(super) fn ended(&mut self, took: Nanos, now: Nanos) {
@@ -97,12 +94,12 @@ impl Share {
     fn cost(&self, time: Nanos) -> Usage {
         Usage::from(time) * Usage::from((SCALE as u64) / u64::from(self.limits.weight.unwrap_or(1)))
     }
+}
 
-    /// The interval between turns and the burst.
-    fn rate(&self) -> (Nanos, u64) {
-        let Some(rate) = self.limits.turns_per_second else { return (0, 1) };
-        (SECOND.div_ceil(rate.into()), self.limits.burst.unwrap_or(rate / 10).max(1).into())
-    }
+fn spacing(limits: TenantLimits) -> Spacing {
+    let Some(rate) = limits.turns_per_second else { return Spacing::default() };
+    let (interval, burst) = (SECOND.div_ceil(rate.into()), limits.burst.unwrap_or(rate / 10));
+    Spacing::new(interval, interval * u64::from(burst))
 }
 
 /// The workers that busy tenants leave to the others.
