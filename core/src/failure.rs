@@ -74,7 +74,13 @@ pub struct Failure {
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
     unavailable: bool,
-    postponed: bool,
+    postponed: Option<Postponed>,
+}
+
+#[derive(Clone, Copy)]
+enum Postponed {
+    Record,
+    Tenant,
 }
 
 impl Failure {
@@ -96,11 +102,24 @@ impl Failure {
     /// not count for the [circuit breaker](crate::CircuitBreaker), and logs no warning. The later records of the
     /// group wait, and a retry time limit starts again.
     ///
-    /// Use it when the record is fine but cannot run yet, as after an HTTP 429. The delay is not stored, so the record
+    /// Use it when the record is fine but cannot run yet. The delay is not stored, so the record
     /// runs at once after a restart or a handoff.
     #[must_use]
     pub fn postpone(delay: Duration) -> Self {
-        Self { postponed: true, ..Self::transient("postponed").retry_after(delay) }
+        Self {
+            postponed: Some(Postponed::Record),
+            ..Self::transient("postponed").retry_after(delay)
+        }
+    }
+
+    /// Like [`postpone`](Self::postpone), but the record's whole [tenant](crate::ConsumerBuilder::tenant) waits, or
+    /// without tenants the whole consumer. Use it for an HTTP 429 with `Retry-After`.
+    ///
+    /// Only the turns that have already started still run. The wait is at most an hour, and a shorter one does not end
+    /// a longer one. It is not stored and belongs to this member: each of the others waits after its own first call.
+    #[must_use]
+    pub fn postpone_tenant(delay: Duration) -> Self {
+        Self { postponed: Some(Postponed::Tenant), ..Self::postpone(delay) }
     }
 
     /// Converts a handler's error as the consumer would, but makes it [`unavailable`](Self::unavailable) if it is
@@ -113,7 +132,9 @@ impl Failure {
         is_outage: impl FnOnce(&(dyn StdError + 'static)) -> bool,
     ) -> Self {
         let failure = Self::from_error(error.into());
-        match failure.class == Class::Transient && !failure.postponed && is_outage(&*failure.error)
+        match failure.class == Class::Transient
+            && !failure.is_postponed()
+            && is_outage(&*failure.error)
         {
             true => Self { unavailable: true, classified: true, ..failure },
             false => failure,
@@ -138,7 +159,7 @@ impl Failure {
             done: 0,
             classified: true,
             unavailable: false,
-            postponed: false,
+            postponed: None,
         }
     }
 
@@ -189,10 +210,17 @@ impl Failure {
         self.unavailable
     }
 
-    /// Whether it was created by [`postpone`](Self::postpone).
+    /// Whether it was created by [`postpone`](Self::postpone) or [`postpone_tenant`](Self::postpone_tenant).
     #[must_use]
     pub const fn is_postponed(&self) -> bool {
-        self.postponed
+        self.postponed.is_some()
+    }
+
+    /// For the protocol of worker processes.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn postpones_tenant(&self) -> bool {
+        matches!(self.postponed, Some(Postponed::Tenant))
     }
 
     /// Returns the wrapped error.
@@ -263,7 +291,7 @@ struct Metadata {
     done: u32,
     classified: bool,
     unavailable: bool,
-    postponed: bool,
+    postponed: Option<Postponed>,
 }
 
 thread_local! {

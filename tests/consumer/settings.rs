@@ -2,11 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 
-use procession::{ConsumerBuilder, ErrorKind, Failure, Retry};
+use procession::{ConsumerBuilder, ErrorKind, Failure, Policy, Retry, TenantLimits};
 use procession_core::ConsumerSettings;
 use procession_memory::MemoryLog;
 
-use crate::common::ms;
+use crate::common::{ms, run_during};
 use crate::support::{Virtual, fill};
 
 /// A consumer of ten keys with one record each.
@@ -38,6 +38,15 @@ fn toml_and_the_environment_give_the_same_settings() {
         ("retry_initial", "\"1s\""),
         ("retry_max", "\"1m\""),
         ("circuit_breaker", "true"),
+        ("circuit_breaker_min_groups", "5"),
+        ("circuit_breaker_probe_every", "\"1s\""),
+        ("circuit_breaker_give_up_after", "\"1h\""),
+        ("tenant_weight", "2"),
+        ("tenant_concurrency", "20"),
+        ("tenant_turns_per_second", "100"),
+        ("tenant_turns_per_second", "0.5"),
+        ("tenant_burst", "5"),
+        ("tenant_shared", "true"),
         ("start", "\"2027-01-31T12:00:00Z\""),
         ("out_of_range", "\"earliest\""),
     ];
@@ -58,6 +67,9 @@ fn an_unknown_key_or_a_bad_value_is_an_error() {
         ("turn_timeout = 30", "expected a string"),
         ("start = \"oldest\"", "expected \"earliest\", \"latest\" or a time"),
         ("concurrency = -1", "concurrency"),
+        ("tenant_turns_per_second = -1", "expected turns per second"),
+        ("tenant_turns_per_second = nan", "expected turns per second"),
+        ("tenant_limits_of.acme.rate = 1", "unknown field `rate`"),
     ] {
         let error = toml::from_str::<ConsumerSettings>(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
@@ -107,5 +119,54 @@ fn retry_settings_replace_the_limits_and_keep_the_rest() {
         let since_first: Vec<_> =
             attempts.iter().map(|at| (*at - attempts[0]).as_millis()).collect();
         assert_eq!(since_first, expected, "{text}");
+    }
+}
+
+#[test]
+fn tenant_limits_and_the_breaker_come_from_settings() {
+    let settings = toml(
+        "circuit_breaker_give_up_after = '1m'
+         tenant_turns_per_second = 0.5
+         tenant_limits_of.k0 = { turns_per_second = 100, shared = true }",
+    );
+    let (world, none) = (Virtual::new(), TenantLimits::new());
+    let builder = builder(&world).tenant("key", |key| Some(key.clone())).on_exhausted(Policy::Skip);
+    let builder = builder.tenant_limits(none.concurrency(3)).tenant_limits_of("k0", none.weight(2));
+    let handler = async |_| Err(Failure::unavailable("503"));
+    let summary = run_during(&world, builder.settings(&settings), handler, async |handle| {
+        world.sleep(ms(59_000)).await;
+        let tenants = handle.status().await.tenants;
+        let limits = |name: &str| tenants.iter().find(|it| it.name == name).unwrap().limits;
+        assert_eq!(limits("k0"), none.concurrency(3).weight(2).turns_per_second(100).shared(true));
+        assert_eq!(limits("k1"), none.concurrency(3).turns_per(30, ms(60_000)));
+        world.sleep(ms(4_000)).await;
+    });
+    assert_eq!(summary.records_skipped, 10);
+}
+
+#[test]
+fn a_zero_in_the_settings_of_tenants_or_the_breaker_is_refused() {
+    for text in [
+        "tenant_turns_per_second = 0",
+        "tenant_limits_of.acme.turns_per_second = 1e-12",
+        "circuit_breaker_give_up_after = '0s'",
+    ] {
+        let builder = builder(&Virtual::new()).tenant("none", |_| None).settings(&toml(text));
+        assert_eq!(builder.build().unwrap_err().kind(), ErrorKind::Config, "{text}");
+    }
+}
+
+#[test]
+fn the_json_of_tenant_limits_changes_only_for_new_values() {
+    let none = TenantLimits::new();
+    for (limits, rest) in [
+        (none, r#"null,"burst":null"#),
+        (none.turns_per_second(u32::MAX).burst(7), r#"4294967295,"burst":7"#),
+        (none.turns_per(1, ms(2_000)).shared(true), r#"0.5,"burst":null,"shared":true"#),
+        (none.turns_per(1, ms(60_000)).shared(false), r#"0.016666666,"burst":null,"shared":false"#),
+    ] {
+        let json = format!(r#"{{"weight":null,"concurrency":null,"turns_per_second":{rest}}}"#);
+        assert_eq!(serde_json::to_string(&limits).unwrap(), json);
+        assert_eq!(serde_json::from_str::<TenantLimits>(&json).unwrap(), limits);
     }
 }

@@ -2,6 +2,9 @@
 
 #![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
 
+mod outages;
+mod postponed;
+mod rates;
 mod stuck;
 
 use std::cell::{Cell, RefCell};

@@ -138,14 +138,6 @@ impl Running {
             let exhausted = Some(Box::new(self.exhausted(config, offset, number, failure)));
             return (Ended { id: self.id, verdict, end, exhausted }, None);
         };
-        tracing::debug!(
-            subscription = &*config.subscription,
-            %partition,
-            %offset,
-            attempt = number,
-            error = error_chain(&failure),
-            "turn failed and will be retried"
-        );
         let warning = (warn || number == retry.alarm_at()).then(|| Warning::KeepsFailing {
             partition,
             offset,
@@ -165,6 +157,15 @@ impl Running {
             Rest::Again { at: later(now, failure.delay().unwrap_or_default()), counted: false };
         let verdict = Verdict { terminal: self.records_done(failure), rest };
         Ended { id: self.id, verdict, end, exhausted: None }
+    }
+
+    /// A transient failure that is not retried, because its outage has lasted too long.
+    pub(crate) fn given_up(&self, config: &Config, (failure, end): (Failure, TurnEnd)) -> Ended {
+        let terminal = self.records_done(&failure);
+        let attempts = if terminal == 0 { self.attempt } else { 1 };
+        let exhausted = self.exhausted(config, self.offset_of(terminal), attempts, failure);
+        let verdict = Verdict { terminal, rest: Rest::Hold };
+        Ended { id: self.id, verdict, end, exhausted: Some(Box::new(exhausted)) }
     }
 
     /// The record that failed is never terminal, whatever count the handler gave.

@@ -76,6 +76,8 @@ mod tests {
     #[test]
     fn the_stored_form_is_stable() {
         let limits = TenantLimits::new().weight(3).concurrency(5).turns_per_second(100).burst(7);
+        let slow =
+            TenantLimits::new().turns_per(1, std::time::Duration::from_secs(60)).shared(true);
         for (control, name, value) in [
             (Control::PauseGroup(b"a b%\n\xff".to_vec().into()), "key a%20b%25%0A%FF", "paused"),
             (Control::PauseTenant("".into()), "tenant ", "paused"),
@@ -83,6 +85,11 @@ mod tests {
                 Control::LimitTenant("acme".into(), limits),
                 "limits acme",
                 "weight=3 concurrency=5 turns_per_second=100 burst=7",
+            ),
+            (
+                Control::LimitTenant("acme".into(), slow),
+                "limits acme",
+                "turns_per_second=0.016666666 shared=true",
             ),
         ] {
             assert_eq!(encode(&control), (name.to_owned(), Some(value.to_owned())));

@@ -2,15 +2,23 @@
 //!
 //! It decides when a probe may start. Its owner keeps the waiting groups, and chooses among them.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
+use std::time::Instant;
 
-use super::timeline::Nanos;
+use super::timeline::{Nanos, Timeline};
+use super::turn::Turn;
 use crate::failure::truncate;
+use crate::types::{Claim, Offset};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Nanos = 5_000_000_000;
 /// If too few groups fail to open the breaker, and none succeeds, each delays the policy by this much.
 const GRACE_PER_GROUP: Nanos = 60_000_000_000;
+/// Probes that back off are this fraction of the outage apart, which bounds how much longer they make it.
+const BACK_OFF_PARTS: u64 = 8;
+const BACK_OFF_MAX: Nanos = 30_000_000_000;
+/// While a probe may still find a healthy group, the interval grows by at most this factor.
+const SEARCH_FACTOR_MAX: u64 = 4;
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// The settings of a [`Circuit`].
@@ -19,6 +27,8 @@ pub(crate) struct CircuitRules {
     /// The failing groups that open it.
     pub(crate) min_groups: usize,
     pub(crate) probe_every: Nanos,
+    pub(crate) backs_off: bool,
+    pub(crate) give_up_after: Option<Nanos>,
 }
 
 #[derive(Debug, Default)]
@@ -32,18 +42,39 @@ pub(crate) struct Circuit {
 
 #[derive(Debug, Default)]
 struct Open {
-    probe_every: Nanos,
-    next_probe: Nanos,
+    rules: CircuitRules,
+    /// When it opened, or the last success. After a restart, it is `Nanos::MAX` until the next probe.
+    since: Nanos,
+    /// The start of the last timed probe.
+    probed_at: Nanos,
     failed_at: Nanos,
     /// Whether the next timed probe takes the oldest untried group instead of the newest.
     oldest_next: bool,
-    /// Probes that need not wait for `next_probe`.
+    /// Probes that need not wait for the interval.
     permits: usize,
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
     /// Too few of its groups have failed. It is open only while many tenants fail, or until the grace period ends.
     is_weak: bool,
+    given_up: Option<GivenUp>,
+}
+
+/// What the last failed probe has left to the failure policy.
+#[derive(Debug)]
+struct GivenUp {
+    /// How far each claim was read at that time.
+    below: HashMap<Claim, Offset>,
+    /// When the next probe is due.
+    until: Nanos,
+}
+
+/// What happens to a turn instead of running, while a backlog is given up.
+pub(crate) enum Fate {
+    /// It goes to the failure policy, because of this error.
+    Policy(String),
+    /// It came after the failed probe, and waits for the next.
+    Wait(Instant),
 }
 
 /// A transient failure of a turn.
@@ -95,23 +126,64 @@ impl Circuit {
         self.open.as_ref().is_some_and(|open| open.permits == 0 && open.oldest_next)
     }
 
-    /// When the next turn may start.
-    pub(crate) fn not_before(&self) -> Nanos {
-        self.open.as_ref().filter(|open| open.permits == 0).map_or(0, |open| open.next_probe)
+    /// When the next turn may start. `has_untried` says whether a group waits that has not failed.
+    pub(crate) fn not_before(&self, has_untried: bool) -> Nanos {
+        self.open
+            .as_ref()
+            .filter(|open| open.permits == 0)
+            .map_or(0, |open| open.next_probe(has_untried))
     }
 
     /// Until when an idle tenant must be remembered. Between two attempts of a redrive, it has no chain and no turn.
     pub(crate) fn needed_until(&self) -> Nanos {
-        let until =
-            |open: &Open| open.next_probe.max(open.failed_at).saturating_add(open.probe_every);
+        let until = |open: &Open| {
+            open.next_probe(false).max(open.failed_at).saturating_add(open.interval(false))
+        };
         self.open.as_deref().map_or(0, until)
+    }
+
+    /// Call this after a failure. If the outage has lasted too long, it gives up the records that are `read`, and
+    /// returns true.
+    pub(crate) fn give_up(
+        &mut self,
+        read: impl FnOnce() -> HashMap<Claim, Offset>,
+        now: Nanos,
+    ) -> bool {
+        let Some(open) = self.open.as_mut().filter(|open| open.give_up_at() <= now) else {
+            return false;
+        };
+        (open.permits, open.probed_at) = (0, now);
+        open.given_up =
+            Some(GivenUp { below: read(), until: now.saturating_add(open.interval(false)) });
+        true
+    }
+
+    /// Until when each waiting turn has a [`fate`](Self::fate).
+    pub(crate) fn gives_up_until(&self) -> Nanos {
+        self.open.as_ref().and_then(|open| open.given_up.as_ref()).map_or(0, |it| it.until)
+    }
+
+    pub(crate) fn fate(&self, turn: &Turn, time: &Timeline, now: Nanos) -> Option<Fate> {
+        let open = self.open.as_ref()?;
+        let GivenUp { below, until } = open.given_up.as_ref().filter(|it| now < it.until)?;
+        if below.get(&turn.claim()).is_some_and(|end| turn.offset() < *end) {
+            return Some(Fate::Policy(open.error.clone()));
+        }
+        time.instant(*until).map(Fate::Wait)
+    }
+
+    /// The outage counts from the next probe, because an operator has let its records run again.
+    pub(crate) fn restart(&mut self) {
+        if let Some(open) = &mut self.open {
+            (open.since, open.given_up) = (Nanos::MAX, None);
+        }
     }
 
     pub(crate) fn started(&mut self, now: Nanos) {
         match &mut self.open {
             Some(open) if open.permits > 0 => open.permits -= 1,
             Some(open) => {
-                open.next_probe = now.saturating_add(open.probe_every);
+                (open.probed_at, open.since) = (now, open.since.min(now));
                 open.oldest_next = !open.oldest_next;
             }
             None => {}
@@ -121,7 +193,7 @@ impl Circuit {
     pub(crate) fn failed(
         &mut self,
         CircuitFailure { evidence, is_unavailable, is_common, is_last, error }: CircuitFailure<'_>,
-        CircuitRules { min_groups, probe_every }: CircuitRules,
+        rules: CircuitRules,
         now: Nanos,
     ) {
         let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_weak);
@@ -131,7 +203,7 @@ impl Circuit {
                 let (_, groups) = self.streak.get_or_insert((now, 0));
                 *groups = (*groups + 1).min(self.evidence.len() as u64);
             }
-            is_own = is_unavailable || self.evidence.len() >= min_groups;
+            is_own = is_unavailable || self.evidence.len() >= rules.min_groups;
         }
         let is_early =
             |(since, groups): (Nanos, u64)| now.saturating_sub(since) < groups * GRACE_PER_GROUP;
@@ -142,8 +214,7 @@ impl Circuit {
             self.open = None;
             return;
         }
-        let next_probe = now.saturating_add(probe_every);
-        let new = || Box::new(Open { probe_every, next_probe, ..Open::default() });
+        let new = || Box::new(Open { rules, since: now, probed_at: now, ..Open::default() });
         let open = self.open.get_or_insert_with(new);
         (open.is_weak, open.failed_at) = (!is_own, now);
         self.set_error(error);
@@ -157,10 +228,38 @@ impl Circuit {
             self.evidence.pop_front();
             return false;
         };
+        (open.since, open.given_up) = (now, None);
         // As in TCP slow start, the number of running turns doubles while they succeed.
         (open.permits, open.successes) = (open.permits + 2, open.successes + 1);
         let recovered = open.successes >= enough
             || now.saturating_sub(*open.first_success.get_or_insert(now)) >= RECOVERY;
         self.open.take_if(|_| recovered).is_some()
+    }
+}
+
+impl Open {
+    fn give_up_at(&self) -> Nanos {
+        self.rules.give_up_after.map_or(Nanos::MAX, |time| self.since.saturating_add(time))
+    }
+
+    fn next_probe(&self, has_untried: bool) -> Nanos {
+        let timed = self.probed_at.saturating_add(self.interval(has_untried));
+        match &self.given_up {
+            Some(given_up) => timed.max(given_up.until),
+            // Backing off must not delay the policy.
+            None if self.probed_at < self.give_up_at() => timed.min(self.give_up_at()),
+            None => timed,
+        }
+    }
+
+    fn interval(&self, has_untried: bool) -> Nanos {
+        let CircuitRules { probe_every, backs_off, .. } = self.rules;
+        let longest = match backs_off {
+            false => probe_every,
+            true if has_untried || self.is_weak => probe_every.saturating_mul(SEARCH_FACTOR_MAX),
+            true => BACK_OFF_MAX,
+        };
+        let grown = self.probed_at.saturating_sub(self.since) / BACK_OFF_PARTS;
+        grown.min(longest).min(BACK_OFF_MAX).max(probe_every)
     }
 }

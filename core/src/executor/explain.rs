@@ -150,7 +150,7 @@ pub enum GroupState {
     Redriving,
     /// It was running when a process crashed, and waits to run alone.
     Suspect,
-    /// Its handler has [postponed](crate::Failure::postpone) it.
+    /// Its handler has [postponed](crate::Failure::postpone) it or [its tenant](crate::Failure::postpone_tenant).
     Postponed {
         /// When it runs again.
         until: Instant,

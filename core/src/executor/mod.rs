@@ -14,13 +14,15 @@ mod turn;
 mod window;
 
 pub use chains::{Chains, ChainsOptions};
-pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules};
+pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules, Fate};
 pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
 pub use hold::Hold;
 pub(crate) use lag::LagEvent;
 pub use order::Order;
 pub(crate) use overview::{ClaimOverview, Overview};
-pub(crate) use rate::{RateLimiter, Spacing};
+#[cfg(feature = "serde")]
+pub(crate) use rate::Rate;
+pub(crate) use rate::{Portion, RateLimiter, Spacing};
 pub(crate) use tenant::TenantOptions;
 pub use tenant::{TenantCounts, TenantLimits, TenantState, TenantStatus};
 pub(crate) use timeline::Timeline;

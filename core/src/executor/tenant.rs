@@ -2,11 +2,14 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 
 use super::circuit::CircuitRules;
+use super::rate::Rate;
 use crate::types::{GroupKey, TenantRule};
 
-/// The weight and the limits of a [tenant](crate::ConsumerBuilder::tenant). They apply to each member separately.
+/// The weight and the limits of a [tenant](crate::ConsumerBuilder::tenant). They apply to each member separately,
+/// unless the rate is [shared](Self::shared).
 ///
 /// What is not set for a tenant comes from the [defaults](crate::ConsumerBuilder::tenant_limits).
 ///
@@ -15,7 +18,12 @@ use crate::types::{GroupKey, TenantRule};
 ///
 /// // For an API that allows 5 calls at once and 100 a second.
 /// let limits = TenantLimits::new().concurrency(5).turns_per_second(100);
+/// // The rate holds however many members there are.
+/// let limits = limits.shared(true);
 /// ```
+///
+/// With the `serde` feature, its keys are `weight`, `concurrency`, `turns_per_second`, which may be a fraction, `burst`
+/// and `shared`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",
@@ -25,10 +33,13 @@ use crate::types::{GroupKey, TenantRule};
 #[non_exhaustive]
 #[must_use]
 pub struct TenantLimits {
-    pub(super) weight: Option<u32>,
-    pub(super) concurrency: Option<usize>,
-    pub(super) turns_per_second: Option<u32>,
-    pub(super) burst: Option<u32>,
+    pub(crate) weight: Option<u32>,
+    pub(crate) concurrency: Option<usize>,
+    pub(crate) turns_per_second: Option<Rate>,
+    pub(crate) burst: Option<u32>,
+    // Earlier releases refuse this key.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub(crate) shared: Option<bool>,
 }
 
 impl TenantLimits {
@@ -52,8 +63,25 @@ impl TenantLimits {
     }
 
     /// Limits the turns that it starts per second, including retries and redrives. There is no limit by default.
-    pub const fn turns_per_second(mut self, turns: u32) -> Self {
-        self.turns_per_second = Some(turns);
+    pub const fn turns_per_second(self, turns: u32) -> Self {
+        self.turns_per(turns, Duration::from_secs(1))
+    }
+
+    /// Like [`turns_per_second`](Self::turns_per_second), which it replaces, for any rate: 30 turns per minute are one
+    /// every two seconds. A period of zero is refused like a rate of zero.
+    pub const fn turns_per(mut self, turns: u32, period: Duration) -> Self {
+        self.turns_per_second = Some(Rate::new(turns, period));
+        self
+    }
+
+    /// Makes the rate and the burst hold for the whole subscription, also while members join and leave. By default
+    /// they hold for each member.
+    ///
+    /// Each member takes the fraction of them that it has of the partitions. So a tenant reaches the rate only if it
+    /// has records for every member. A member's part of the burst is at least one turn, and a new member must earn it
+    /// first.
+    pub const fn shared(mut self, is_shared: bool) -> Self {
+        self.shared = Some(is_shared);
         self
     }
 
@@ -66,20 +94,22 @@ impl TenantLimits {
 
     /// The hint for a value that is out of range.
     pub(crate) fn refusal(self) -> Option<&'static str> {
-        let is_zero = [self.weight, self.turns_per_second, self.burst].contains(&Some(0));
+        let is_zero =
+            [self.weight, self.burst].contains(&Some(0)) || self.turns_per_second == Some(Rate(0));
         (is_zero || self.concurrency == Some(0)).then_some(
-            "the weight and the limits of a tenant must be at least 1; call `pause_tenant` to stop its turns",
+            "the weight and the limits of a tenant must be above zero; call `pause_tenant` to stop its turns",
         )
     }
 
     /// The form in a stored control: `FIELD=VALUE` for each limit that is set, separated by spaces.
     pub(crate) fn to_stored(self) -> String {
-        let Self { weight, concurrency, turns_per_second, burst } = self;
+        let Self { weight, concurrency, turns_per_second, burst, shared } = self;
         let fields = [
             weight.map(|it| format!("weight={it}")),
             concurrency.map(|it| format!("concurrency={it}")),
-            turns_per_second.map(|it| format!("turns_per_second={it}")),
+            turns_per_second.map(|it| format!("turns_per_second={}", it.to_f64())),
             burst.map(|it| format!("burst={it}")),
+            shared.map(|it| format!("shared={it}")),
         ];
         fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
@@ -91,8 +121,11 @@ impl TenantLimits {
             match field.split_once('=')? {
                 ("weight", value) => limits.weight = Some(value.parse().ok()?),
                 ("concurrency", value) => limits.concurrency = Some(value.parse().ok()?),
-                ("turns_per_second", value) => limits.turns_per_second = Some(value.parse().ok()?),
+                ("turns_per_second", value) => {
+                    limits.turns_per_second = Some(Rate::from_f64(value.parse().ok()?)?)
+                }
                 ("burst", value) => limits.burst = Some(value.parse().ok()?),
+                ("shared", value) => limits.shared = Some(value.parse().ok()?),
                 _ => return None,
             }
         }
@@ -105,6 +138,7 @@ impl TenantLimits {
             concurrency: self.concurrency.or(defaults.concurrency),
             turns_per_second: self.turns_per_second.or(defaults.turns_per_second),
             burst: self.burst.or(defaults.burst),
+            shared: self.shared.or(defaults.shared),
         }
     }
 }
@@ -137,6 +171,15 @@ pub struct TenantStatus {
     pub limits: TenantLimits,
     /// The latest failure while its circuit breaker is open. It may be truncated.
     pub circuit_error: Option<String>,
+    /// The time until it may run again, if a handler has postponed it.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "seconds"))]
+    pub(crate) postponed_for: Option<Duration>,
+}
+
+#[cfg(feature = "serde")]
+#[expect(clippy::ref_option, reason = "serde passes a reference")]
+fn seconds<S: serde::Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+    serde::Serialize::serialize(&time.map(|it| it.as_secs_f64()), to)
 }
 
 /// Whether a tenant can start turns.
@@ -146,7 +189,8 @@ pub struct TenantStatus {
 pub enum TenantState {
     /// Its groups run when a worker is free.
     Active,
-    /// Some of its groups wait for its [limits](TenantLimits).
+    /// Some of its groups wait for its [limits](TenantLimits), or a handler has
+    /// [postponed](crate::Failure::postpone_tenant) it.
     Limited,
     /// It is [paused](crate::Handle::pause_tenant).
     Paused,

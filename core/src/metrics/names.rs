@@ -12,6 +12,7 @@ pub(crate) mod label {
     pub(crate) const MEMBER: &str = "procession.member";
     pub(crate) const OUTCOME: &str = "procession.outcome";
     pub(crate) const STATE: &str = "procession.state";
+    pub(crate) const TENANT: &str = "procession.tenant";
     pub(crate) const RANK: &str = "procession.rank";
     pub(crate) const RESOURCE: &str = "procession.resource";
 }
@@ -58,6 +59,7 @@ metrics! {
     NEAR_RETRY_LIMIT: Gauge, Count, "procession.groups.near_retry_limit", "Groups whose head has used three quarters of its attempts.";
     TOP_RATE: Gauge, CountPerSecond, "procession.groups.top_rate", "Records read per second for the ten hottest groups, by rank.";
     TENANTS: Gauge, Count, "procession.tenants", "Tenants with unfinished records, by state.";
+    WAITING_TENANTS: Gauge, Count, "procession.tenants.waiting", "Tenants that are paused, postponed or failing, by name and state.";
     TOP_TENANTS: Gauge, Count, "procession.tenants.top_groups", "Groups in memory for the first ten tenants of the status, by rank.";
     USAGE: Gauge, Count, "procession.budget.usage", "Running turns, and records and bytes in memory.";
     LIMIT: Gauge, Count, "procession.budget.limit", "The limits on turns, records and bytes.";
@@ -67,7 +69,7 @@ metrics! {
     UNFINISHED: Gauge, Count, "procession.partition.unfinished", "Unfinished records in memory, plus the offsets that are not read yet.";
     WINDOW_SPAN: Gauge, Count, "procession.partition.window_span", "Offsets from the committed offset to the next offset to read.";
     OLDEST_AGE: Gauge, Seconds, "procession.partition.oldest_age", "Age of the oldest unfinished record that has been read.";
-    STALL_TIME: Gauge, Seconds, "procession.partition.stall_time", "Time for which the oldest unfinished record has been the same.";
+    STALL_TIME: Gauge, Seconds, "procession.partition.stall_time", "Time for which the oldest unfinished record has been the same, without those of waiting tenants.";
     COMMIT_AGE: Gauge, Seconds, "procession.partition.commit_age", "Time since the last commit or the claim.";
     DEAD_LETTERS: Gauge, Count, "procession.partition.dead_letters", "Dead letters and parked records that are not redriven or discarded.";
     OUTPUTS_UNSENT: Gauge, Count, "procession.partition.outputs_unsent", "Outputs of finished records that are not stored yet.";

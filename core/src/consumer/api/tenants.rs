@@ -6,7 +6,7 @@ use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::consumer::engine::Engine;
 use crate::controls::Control;
-use crate::executor::TenantLimits;
+use crate::executor::{TenantLimits, TenantStatus};
 use crate::types::{GroupKey, TenantRule};
 use crate::{Error, ErrorKind};
 
@@ -107,6 +107,20 @@ impl Handle {
         limits: TenantLimits,
     ) -> Result<(), Error> {
         self.replace_limits(Some(&tenant.into()), limits)
+    }
+
+    /// For the admin server. `None` if this member has no records of the tenant, and no pause or limits for it.
+    ///
+    /// # Errors
+    /// As [`pause_tenant`](Self::pause_tenant).
+    #[doc(hidden)]
+    pub fn tenant_status(
+        &self,
+        tenant: impl Into<GroupKey>,
+    ) -> Result<Option<TenantStatus>, Error> {
+        let (engine, tenant) = (self.with_tenants("describe a tenant")?, tenant.into());
+        let now = engine.runtime.now();
+        Ok(engine.locked(|state| state.tenant_status(&tenant, now)))
     }
 
     fn replace_limits(&self, tenant: Option<&GroupKey>, limits: TenantLimits) -> Result<(), Error> {

@@ -28,6 +28,9 @@ use crate::executor::{CircuitRules, Timeline};
 ///   delays the policy until one minute for each failing group has passed since then.
 /// - At one failure, while failing tenants outnumber successful turns by `min_groups`.
 ///
+/// A tenant's probes back off: the interval grows to an eighth of the time since its last success, up to 30 seconds.
+/// While it has groups that have not failed, or the evidence is weak, it grows to at most four times `probe_every`.
+///
 /// The consumer's breaker opens at ten times that number of tenants. The failing tenants then share their probes, and
 /// each gets one within 300 intervals. Tenants that have not failed still run.
 ///
@@ -48,11 +51,12 @@ use crate::executor::{CircuitRules, Timeline};
 pub struct CircuitBreaker {
     pub(crate) min_groups: usize,
     pub(crate) probe_every: Duration,
+    pub(crate) give_up_after: Option<Duration>,
 }
 
 impl Default for CircuitBreaker {
     fn default() -> Self {
-        Self { min_groups: 10, probe_every: Duration::from_millis(200) }
+        Self { min_groups: 10, probe_every: Duration::from_millis(200), give_up_after: None }
     }
 }
 
@@ -70,7 +74,26 @@ impl CircuitBreaker {
         self
     }
 
-    pub(crate) fn rules(self) -> CircuitRules {
-        CircuitRules { min_groups: self.min_groups, probe_every: Timeline::span(self.probe_every) }
+    /// Ends the wait for an outage that lasts this long. By default, records wait without limit. `build` rejects zero.
+    ///
+    /// Once a breaker has been open for `time` without a success, each failed probe sends the records that were waiting
+    /// for it to the [`Policy`](crate::Policy), as if they had exhausted their retries. They do not reach the handler,
+    /// and redriven ones stay in their log. Newer records wait for the next probe, and a success ends all this.
+    ///
+    /// With tenants, it applies to each tenant. It cannot tell whose dependency is down, so choose a time that the
+    /// outages of your own do not reach. Each member measures it by itself, and starts again after a restart or a pause.
+    pub const fn give_up_after(mut self, time: Duration) -> Self {
+        self.give_up_after = Some(time);
+        self
+    }
+
+    /// Only the probes of a tenant back off.
+    pub(crate) fn rules(self, is_of_tenant: bool) -> CircuitRules {
+        CircuitRules {
+            min_groups: self.min_groups,
+            probe_every: Timeline::span(self.probe_every),
+            backs_off: is_of_tenant,
+            give_up_after: self.give_up_after.map(Timeline::span),
+        }
     }
 }

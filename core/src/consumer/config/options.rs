@@ -222,7 +222,7 @@ impl Options {
             rule: self.tenant.clone()?,
             defaults: self.tenant_limits,
             overrides: self.tenant_overrides.clone(),
-            breaker: self.circuit_breaker.map(CircuitBreaker::rules),
+            breaker: self.circuit_breaker.map(|it| it.rules(true)),
         })
     }
 
@@ -353,6 +353,9 @@ impl Options {
         }
         if self.circuit_breaker.is_some_and(|it| it.probe_every.is_zero()) {
             return refuse("`probe_every` of the circuit breaker is zero; set a positive interval");
+        }
+        if self.circuit_breaker.is_some_and(|it| it.give_up_after == Some(Duration::ZERO)) {
+            return refuse("`give_up_after` of the circuit breaker is zero; omit it for no limit");
         }
         if self.budget.is_spent() {
             return refuse("`budget` must allow at least 1 record and 1 byte");

@@ -5,10 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Engine;
 use crate::ErrorKind;
+use crate::consumer::attempt::Running;
 use crate::consumer::report::{Warning, WarningFields};
 use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
 use crate::sync::{Mutex, lock};
+use crate::types::Offset;
 
 /// Hook calls that are not made yet. Each thread that adds one then empties the queue, which bounds it.
 #[derive(Default)]
@@ -74,6 +76,27 @@ impl Engine {
         if let Some(hook) = &self.options().hooks.warning {
             self.call_hook("warning", || hook(warning));
         }
+    }
+
+    /// Logs a failed attempt of the record at `offset`, which will be retried.
+    pub(super) fn log_retry(&self, running: &Running, offset: Offset, attempt: u32, error: &str) {
+        let admitted = lock(&self.retry_log_limiter).admit(self.runtime.now());
+        macro_rules! emit {
+            ($level:ident) => {
+                tracing::$level!(
+                    subscription = &*self.config.subscription,
+                    log = self.config.log_name(running.claim.partition),
+                    partition = running.claim.partition.number(),
+                    offset = offset.get(),
+                    group = running.group.as_ref().map(tracing::field::display),
+                    attempt,
+                    error,
+                    suppressed = admitted.filter(|&count| count > 0),
+                    "turn failed and will be retried"
+                )
+            };
+        }
+        if admitted.is_some() { emit!(info) } else { emit!(debug) }
     }
 
     /// A `Warning` has only the index of its log, so its `Display` cannot name it.

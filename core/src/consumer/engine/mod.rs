@@ -69,6 +69,7 @@ pub(crate) struct Engine {
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
     log_limiters: Mutex<[LogLimiter; 7]>,
+    retry_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
     rates: Mutex<Rates>,
     watchdog: Watchdog,
@@ -128,6 +129,7 @@ impl Engine {
             cancellations: AtomicU64::new(0),
             hooks: HookQueue::default(),
             log_limiters: Mutex::default(),
+            retry_log_limiter: Mutex::default(),
             key_sampler: Mutex::default(),
             rates: Mutex::new(Rates::new()),
             excluded_time: ExcludedTime::default(),

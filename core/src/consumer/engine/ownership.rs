@@ -20,6 +20,9 @@ impl Engine {
     /// Takes over those of these partitions whose claim has completed.
     pub(crate) fn finish_claims(&self, partitions: &[PartitionId]) {
         let now = self.runtime.now();
+        if self.options().tenant.is_some() {
+            self.count_partitions(now);
+        }
         self.update(|state, effects| state.finish_claims(partitions, now, effects));
         self.claimed.notify();
     }

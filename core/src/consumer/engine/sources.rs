@@ -2,11 +2,13 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::Engine;
 use crate::consumer::report::Warning;
 use crate::log::Log;
 use crate::offsets::SubscriptionOffsets;
+use crate::runtime::later;
 use crate::sync::lock;
 use crate::types::{KnownName, LogId, LogUuid, PartitionId};
 use crate::{Error, ErrorKind};
@@ -16,12 +18,15 @@ use crate::{Error, ErrorKind};
 const REMOVED_MAX: usize = 256;
 /// The dead-letter state has 16 bits for an id.
 const LOGS_MAX: usize = 1 << 16;
+/// A member that gets none of the added partitions is not told of them, so it counts this often while it runs turns.
+const COUNT_EVERY: Duration = Duration::from_millis(100);
 
 /// Indexed by [`LogId`]. A removed log stays until its id is reused.
 pub(super) struct Sources {
     slots: Vec<Slot>,
     /// Oldest first.
     removed: VecDeque<LogId>,
+    count_at: Option<Instant>,
 }
 
 struct Slot {
@@ -43,7 +48,11 @@ impl Slot {
 
 impl Sources {
     pub(super) fn new(logs: Vec<Arc<dyn Log>>) -> Self {
-        Self { slots: logs.into_iter().map(Slot::new).collect(), removed: VecDeque::new() }
+        Self {
+            slots: logs.into_iter().map(Slot::new).collect(),
+            removed: VecDeque::new(),
+            count_at: None,
+        }
     }
 
     /// The id for a log, and whether it was another log's. One that returns gets its old id, so that the executor keeps
@@ -87,6 +96,27 @@ impl Engine {
         let sources = lock(&self.sources);
         let present = (0..).map(LogId::new).zip(&sources.slots).filter(|(_, it)| !it.is_removed);
         present.map(|(id, slot)| (id, Arc::clone(&slot.log))).collect()
+    }
+
+    /// Counts the partitions by which shared rates are divided, if that is due.
+    #[inline]
+    pub(super) fn recount_partitions(&self, now: Instant) {
+        if self.options().tenant.is_some() && self.is_count_due(now) {
+            self.count_partitions(now);
+        }
+    }
+
+    #[inline(never)]
+    fn is_count_due(&self, now: Instant) -> bool {
+        lock(&self.sources).count_at.is_none_or(|at| at <= now)
+    }
+
+    #[cold]
+    pub(super) fn count_partitions(&self, now: Instant) {
+        lock(&self.sources).count_at = Some(later(now, COUNT_EVERY));
+        let total =
+            self.logs().iter().map(|(_, log)| u64::from(log.readable_partitions().get())).sum();
+        self.update(|state, effects| state.set_partitions_total(total, now, effects));
     }
 
     /// The rules for changing the progress in one log.

@@ -13,6 +13,8 @@ use crate::runtime::later;
 
 /// Keeps a handler that always postpones from running without pause.
 const POSTPONE_MIN: Duration = Duration::from_millis(1);
+/// The delay often comes from a server that is not the user's, and holds back progress and retention.
+const POSTPONE_TENANT_MAX: Duration = Duration::from_secs(3_600);
 
 impl Engine {
     /// A worker hands in its ended turns, and takes up to `room` new ones.
@@ -24,6 +26,7 @@ impl Engine {
         room: usize,
     ) {
         let (now, workers) = (self.runtime.now(), self.workers());
+        self.recount_partitions(now);
         self.update(|state, effects| {
             let may_have_work = room > 0 || !ended.is_empty();
             for ended in ended.drain(..) {
@@ -40,6 +43,7 @@ impl Engine {
     /// woken when that changes.
     pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>) -> bool {
         let now = self.runtime.now();
+        self.recount_partitions(now);
         self.update(|state, effects| {
             state.deliver(buffer, now, effects);
             self.workers()[0].set_idle(buffer.is_empty());
@@ -76,8 +80,10 @@ impl Engine {
         if let Some(span) = &running.span {
             span::record_failure(span, failure.1, &error);
         }
-        if let Some(ended) = self.excuse(running, &failure, &error, now) {
-            return ended;
+        match self.blame(running, &failure, &error, now) {
+            Blame::Record => {}
+            Blame::NewOutage | Blame::Outage => return running.excused(&failure.0, failure.1, now),
+            Blame::GivenUp => return running.given_up(&self.config, failure),
         }
         let timed = |attempt, limit| {
             self.locked(|state| state.timed_retry(running.id, attempt, limit, now))
@@ -91,38 +97,40 @@ impl Engine {
             self.locked(|state| {
                 state.add_failed(scope, running.offset_of(terminal), &error, near_limit);
             });
+            self.log_retry(running, running.offset_of(terminal), attempts, &error);
         }
         warning.iter().for_each(|warning| self.warn(warning));
         ended
     }
 
     fn postpone(&self, running: &Running, failure: Failure) -> Ended {
-        let (now, delay) =
+        let (now, mut delay) =
             (self.runtime.now(), failure.delay().unwrap_or_default().max(POSTPONE_MIN));
+        if failure.postpones_tenant() {
+            delay = delay.min(POSTPONE_TENANT_MAX);
+            if self.locked(|state| state.postpone_tenant(running.id, later(now, delay), now)) {
+                self.notify_cancelled();
+            }
+        }
         let offset = running.offset_of(running.records_done(&failure));
         self.locked(|state| state.postponed(running, offset, later(now, delay)));
         running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
     }
 
-    /// The outcome of a failed turn if the circuit breaker attributes it to an outage.
-    fn excuse(
+    /// Whether the circuit breaker attributes a failure to an outage.
+    fn blame(
         &self,
         running: &Running,
         (failure, end): &(Failure, TurnEnd),
         error: &str,
         now: Instant,
-    ) -> Option<Ended> {
+    ) -> Blame {
         let is_transient = matches!(end, TurnEnd::Transient | TurnEnd::TimedOut);
         if !is_transient || self.options().circuit_breaker.is_none() {
-            return None;
+            return Blame::Record;
         }
         let offset = running.offset_of(running.records_done(failure));
-        let blame = self
-            .update(|state, effects| state.blame(running, offset, (failure, error), now, effects));
-        if blame == Blame::Record {
-            return None;
-        }
-        Some(running.excused(failure, *end, now))
+        self.update(|state, effects| state.blame(running, offset, (failure, error), now, effects))
     }
 
     /// Makes the dead-letter commands that were given during a pause apply to the first turn after it.

@@ -262,6 +262,11 @@ impl<F: Clone> Assignment<F> {
     }
 
     /// When the partition last delivered new records, or was claimed.
+    /// How far each claim is read.
+    pub(super) fn positions(&self) -> impl Iterator<Item = (Claim, Offset)> {
+        self.owned.values().map(|owned| (owned.claim, owned.admitted))
+    }
+
     pub(super) fn admitted_at(&self, partition: PartitionId) -> Option<Instant> {
         self.owned.get(&partition).map(|owned| owned.admitted_at)
     }

@@ -54,19 +54,25 @@ impl Chains {
             }
             (State::Loading, None) => GroupState::Loading,
             (State::Aside, None) => GroupState::Aside,
-            (State::Ready | State::Waiting, None) => {
-                match self.tenants.as_ref().map(|tenants| tenants.state(tenants.of(index))) {
-                    None | Some(TenantState::Active) => GroupState::Ready,
-                    Some(TenantState::Limited) => GroupState::TenantLimit,
-                    Some(TenantState::Paused) => GroupState::Paused,
-                    Some(TenantState::CircuitOpen) => GroupState::CircuitOpen,
-                }
-            }
+            (State::Ready | State::Waiting, None) => self.state_of_ready(index)?,
         };
         let offset = live.window.offset(head);
         let explain = Explain::new(live.claim, offset, state, since, attempts, chain.len as usize);
         let cursor = chain.is_isolated().then(|| live.cursors.cursor(chain.cursor_index()));
         Some(Explain { cursor, ..explain })
+    }
+
+    /// The state of a chain that waits only for a worker or its tenant.
+    fn state_of_ready(&self, chain: u32) -> Option<GroupState> {
+        let Some(tenants) = &self.tenants else { return Some(GroupState::Ready) };
+        let id = tenants.of(chain);
+        Some(match (tenants.state(id), tenants.postponed_until(id)) {
+            (TenantState::Paused, _) => GroupState::Paused,
+            (_, Some(until)) => GroupState::Postponed { until: self.time.instant(until)? },
+            (TenantState::Active, None) => GroupState::Ready,
+            (TenantState::Limited, None) => GroupState::TenantLimit,
+            (TenantState::CircuitOpen, None) => GroupState::CircuitOpen,
+        })
     }
 
     /// An isolated group without records in memory; `None` if it has none in the log either.

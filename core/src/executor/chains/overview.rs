@@ -7,7 +7,7 @@ use super::chain::State;
 use super::entries::NIL;
 use super::live_claim::LiveClaim;
 use crate::executor::{ClaimOverview, Overview, Scope};
-use crate::types::{Claim, Timestamp};
+use crate::types::{Claim, Offset, Timestamp};
 
 /// The most records or turns that one search looks at.
 const VISITS_MAX: usize = 8_192;
@@ -90,6 +90,34 @@ impl Chains {
             isolated: live.cursors.group_count(),
             stall: live.stall(self.claims.ranges_max()),
         })
+    }
+
+    /// The claim's `oldest` record, or if that is of a stopped tenant, the oldest that is not. This passes the records of
+    /// stopped tenants one by one, until they are isolated.
+    pub(crate) fn oldest_not_stopped(&self, claim: Claim, oldest: Offset) -> Option<Offset> {
+        let Some(tenants) = &self.tenants else { return Some(oldest) };
+        let live = self.claims.live(self.claims.find_live(claim)?)?;
+        let is_stopped = |chain: u32| {
+            chain != NIL && self.groups.get(chain).len > 0 && tenants.is_stopped(tenants.of(chain))
+        };
+        let is_cursor_stopped = |index: &u32| match live.cursors.tenant_name(*index) {
+            Some(name) => tenants.is_stopped_by_name(name),
+            None => live.cursors.chain(*index).is_some_and(is_stopped),
+        };
+        let in_window =
+            live.window.slots().find(|entry| !is_stopped(live.entries.chain_of(*entry)));
+        let heads = live
+            .cursors
+            .indexes()
+            .filter(|it| !is_cursor_stopped(it))
+            .map(|it| live.cursors.head(it));
+        let end = live.window.fetch_position();
+        let lowest = heads
+            .chain(in_window.map(|entry| live.window.offset(entry)))
+            .filter(|it| *it < end)
+            .min();
+        // A record that waits for its delay is not in the executor.
+        lowest.or_else(|| (oldest >= end).then_some(oldest))
     }
 
     /// The log time of the group's first record in memory.

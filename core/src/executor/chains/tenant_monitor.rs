@@ -97,6 +97,7 @@ impl Chains {
             let allowed = || chains.iter().filter(|it| may_isolate(&self.scope_of(**it))).count();
             match tenants.state(*id) {
                 TenantState::Paused | TenantState::CircuitOpen if !is_busy => *records >= 2,
+                TenantState::Limited if !is_busy && tenants.is_postponed(*id) => *records >= 2,
                 TenantState::Active => {
                     // Many small tenants that cannot run fill a claim as one large one does.
                     let is_stuck = !is_busy && !tenants.has_ready(*id) && live.limit.is_unlimited();
@@ -159,7 +160,9 @@ impl Chains {
         let cursor = live.cursors.cursor(index);
         let id = live.cursors.tenant_chains(index).next().map(|chain| tenants.of(chain));
         let state = id.map_or(TenantState::Paused, |id| tenants.state(id));
-        let is_full = live.cursors.is_tenant_full(index) && state != TenantState::Paused;
+        let may_run =
+            state != TenantState::Paused && !id.is_some_and(|id| tenants.is_postponed(id));
+        let is_full = live.cursors.is_tenant_full(index) && may_run;
         let is_starved = is_full && id.is_some_and(|id| !tenants.has_untried(id));
         let is_down = state == TenantState::CircuitOpen;
         // A loan that is too small for its wish leaves the tenant with the records that it had at the last check.

@@ -1,5 +1,6 @@
 //! Consumer settings that are read from a file or the environment.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::de::Error as _;
@@ -7,12 +8,13 @@ use serde::{Deserialize, Deserializer};
 
 use super::ConsumerBuilder;
 use crate::consumer::config::Start;
+use crate::executor::{Rate, TenantLimits};
 use crate::membership::OutOfRange;
 
 /// The settings of a consumer that an operator tunes, for any serde format. Pass them to
 /// [`ConsumerBuilder::settings`].
 ///
-/// Every key is optional, and an unknown key is an error. The keys are flat, so they also work as environment
+/// Every key is optional, and an unknown key is an error. The keys are flat, except for `tenant_limits_of`, so they also work as environment
 /// variables. A duration is a string such as `"250ms"`, `"30s"` or `"1h 30m"`.
 ///
 /// ```toml
@@ -20,6 +22,11 @@ use crate::membership::OutOfRange;
 /// turn_timeout = "30s"
 /// retry_for = "10m"
 /// circuit_breaker = true
+/// tenant_turns_per_second = 0.5
+///
+/// [tenant_limits_of.acme]
+/// turns_per_second = 100
+/// shared = true
 /// ```
 ///
 /// | Key | Sets |
@@ -30,6 +37,9 @@ use crate::membership::OutOfRange;
 /// | `retry_attempts`, `retry_for` | The limits of [`Retry`](crate::Retry). Giving either replaces both; `retry_for` may be `"unlimited"` |
 /// | `retry_initial`, `retry_max` | The first and the longest backoff |
 /// | `circuit_breaker` | `true` or `false` |
+/// | `circuit_breaker_min_groups`, `circuit_breaker_probe_every`, `circuit_breaker_give_up_after` | That value of the [`CircuitBreaker`](crate::CircuitBreaker). Each turns it on, unless `circuit_breaker` is `false` |
+/// | `tenant_weight`, `tenant_concurrency`, `tenant_turns_per_second`, `tenant_burst`, `tenant_shared` | That value of the default [`TenantLimits`] |
+/// | `tenant_limits_of` | A table of [`TenantLimits`] by tenant |
 /// | `start` | `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` |
 /// | `out_of_range` | `"fail"`, `"earliest"` or `"latest"` |
 /// | `member_name` | [`member_name`](ConsumerBuilder::member_name) |
@@ -63,6 +73,17 @@ pub struct ConsumerSettings {
     #[serde(deserialize_with = "duration")]
     retry_max: Option<Duration>,
     circuit_breaker: Option<bool>,
+    circuit_breaker_min_groups: Option<usize>,
+    #[serde(deserialize_with = "duration")]
+    circuit_breaker_probe_every: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    circuit_breaker_give_up_after: Option<Duration>,
+    tenant_weight: Option<u32>,
+    tenant_concurrency: Option<usize>,
+    tenant_turns_per_second: Option<Rate>,
+    tenant_burst: Option<u32>,
+    tenant_shared: Option<bool>,
+    tenant_limits_of: BTreeMap<String, TenantLimits>,
     #[serde(deserialize_with = "start")]
     start: Option<Start>,
     #[serde(deserialize_with = "out_of_range")]
@@ -99,6 +120,15 @@ impl ConsumerBuilder {
             retry_initial,
             retry_max,
             circuit_breaker,
+            circuit_breaker_min_groups: min_groups,
+            circuit_breaker_probe_every: probe_every,
+            circuit_breaker_give_up_after: give_up_after,
+            tenant_weight,
+            tenant_concurrency,
+            tenant_turns_per_second,
+            tenant_burst,
+            tenant_shared,
+            ref tenant_limits_of,
             start,
             out_of_range,
             ref member_name,
@@ -122,9 +152,25 @@ impl ConsumerBuilder {
         options.budget.bytes = budget_bytes.unwrap_or(options.budget.bytes);
         options.start = start.unwrap_or(options.start);
         options.out_of_range = out_of_range.unwrap_or(options.out_of_range);
-        if let Some(is_on) = circuit_breaker {
-            let breaker = options.circuit_breaker.take().unwrap_or_default();
+        let is_tuned = min_groups.is_some() || probe_every.is_some() || give_up_after.is_some();
+        if let Some(is_on) = circuit_breaker.or_else(|| is_tuned.then_some(true)) {
+            let mut breaker = options.circuit_breaker.take().unwrap_or_default();
+            breaker.min_groups = min_groups.unwrap_or(breaker.min_groups);
+            breaker.probe_every = probe_every.unwrap_or(breaker.probe_every);
+            breaker.give_up_after = give_up_after.or(breaker.give_up_after);
             options.circuit_breaker = is_on.then_some(breaker);
+        }
+        let defaults = TenantLimits {
+            weight: tenant_weight,
+            concurrency: tenant_concurrency,
+            turns_per_second: tenant_turns_per_second,
+            burst: tenant_burst,
+            shared: tenant_shared,
+        };
+        options.tenant_limits = defaults.or(options.tenant_limits);
+        for (tenant, new) in tenant_limits_of {
+            let limits = options.tenant_overrides.entry(tenant.clone().into()).or_default();
+            *limits = new.or(*limits);
         }
         let mut retry = options.retry.clone();
         if retry_attempts.is_some() || retry_for.is_some() {

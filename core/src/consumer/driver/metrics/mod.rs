@@ -2,6 +2,7 @@
 
 mod member;
 mod series;
+mod tenants;
 mod updates;
 
 use std::convert::Infallible;

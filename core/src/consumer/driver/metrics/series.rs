@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Instant;
 
+use super::tenants::WaitingTenants;
 use super::updates::Updates;
 use crate::consumer::report::{HealthProblem, PartitionStatus, Status, Summary};
 use crate::consumer::span::failure_name;
@@ -22,6 +23,7 @@ pub(super) struct Series {
     partition_base: Labels,
     published: Summary,
     partitions: BTreeMap<PartitionId, PartitionSeries>,
+    waiting_tenants: WaitingTenants,
 }
 
 struct PartitionSeries {
@@ -59,6 +61,7 @@ impl Series {
             shared,
             published: Summary::default(),
             partitions: BTreeMap::new(),
+            waiting_tenants: WaitingTenants::default(),
         }
     }
 
@@ -66,6 +69,10 @@ impl Series {
         self.add_counters(&status.counters, updates);
         self.add_gauges(status, updates);
         self.add_tenants(status, updates);
+        for ((tenant, state), count) in self.waiting_tenants.changes(status) {
+            let labels = self.member.with(label::TENANT, tenant).with(label::STATE, state);
+            updates.set(names::WAITING_TENANTS, &labels, count as f64);
+        }
         self.add_partitions(&status.partitions, now, updates);
         updates.set(names::LAST_UPDATE, &self.member, wall.as_millis() as f64 / 1e3);
     }

@@ -54,7 +54,7 @@ pub struct GroupStatus {
     pub waits_for: Option<Box<Self>>,
     /// For a group [at a barrier](GroupCondition::AtBarrier), what it waits for.
     pub barrier: Option<BarrierWait>,
-    /// For a [delayed](GroupCondition::Delayed) group, the time until its head is due.
+    /// For a [delayed](GroupCondition::Delayed) or [postponed](GroupCondition::Postponed) group, the time until its head is due.
     #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
     pub due_in: Option<Duration>,
 }
@@ -116,7 +116,7 @@ pub enum GroupCondition {
     BehindTransaction,
     /// Its head was running when a process crashed, and waits to run alone.
     Suspect,
-    /// Its handler has [postponed](crate::Failure::postpone) its head.
+    /// Its handler has [postponed](crate::Failure::postpone) its head or [its tenant](crate::Failure::postpone_tenant).
     Postponed,
     /// It waits for the [limits](crate::TenantLimits) of its tenant.
     TenantLimit,

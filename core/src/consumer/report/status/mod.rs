@@ -148,7 +148,8 @@ pub struct PartitionStatus {
     /// The unfinished records in memory, plus the offsets from `position` to `end`. The backlog that isolated groups
     /// have in the log is not counted.
     pub unfinished: u64,
-    /// The oldest unfinished record that has been read. With a custom executor it is the committed offset.
+    /// The oldest unfinished record that has been read, except those of stopped tenants. With a custom executor it
+    /// is the committed offset.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) oldest_offset: Option<Offset>,
     /// The age of the oldest unfinished record that has been read, by its log time. Under

@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::probes::{Near, Place, Probes, place_of};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
-use crate::executor::{Circuit, CircuitFailure, CircuitRules, Timeline, Turn, TurnId};
+use crate::executor::{Circuit, CircuitFailure, CircuitRules, Fate, Timeline, Turn, TurnId};
 use crate::failure::Failure;
 use crate::types::{Claim, GroupKey, Offset};
 
@@ -46,6 +46,8 @@ pub(crate) enum Blame {
     NewOutage,
     /// It does not count.
     Outage,
+    /// The outage has lasted too long, so the policy applies.
+    GivenUp,
 }
 
 #[allow(clippy::large_enum_variant, reason = "it is only returned, never stored")]
@@ -59,7 +61,7 @@ pub(crate) enum Probe {
 impl Breaker {
     pub(super) fn new(config: CircuitBreaker) -> Self {
         Self {
-            rules: config.rules(),
+            rules: config.rules(false),
             circuit: Circuit::default(),
             time: Timeline::default(),
             excused: HashSet::new(),
@@ -137,6 +139,33 @@ impl Breaker {
         if was_open { Blame::Outage } else { Blame::NewOutage }
     }
 
+    /// See [`Circuit::give_up`]. If it returns true, the caller must take the deferred turns.
+    pub(super) fn give_up(
+        &mut self,
+        read: impl FnOnce() -> HashMap<Claim, Offset>,
+        now: Instant,
+    ) -> bool {
+        let gives_up = self.circuit.give_up(read, self.time.observe(now));
+        if gives_up {
+            self.search = Search::default();
+        }
+        gives_up
+    }
+
+    pub(super) fn fate(&mut self, turn: &Turn, now: Instant) -> Option<Fate> {
+        let now = self.time.observe(now);
+        self.circuit.fate(turn, &self.time, now)
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.circuit.restart();
+    }
+
+    /// The record has reached the policy.
+    pub(super) fn forget(&mut self, record: (Claim, Offset)) {
+        self.excused.remove(&record);
+    }
+
     /// A turn has succeeded. Returns true if that closed the breaker.
     #[inline]
     pub(super) fn succeeded(
@@ -179,7 +208,7 @@ impl Breaker {
         if !self.is_open() || self.waiting.is_empty() {
             return Probe::Wait(None);
         }
-        let (now, not_before) = (self.time.observe(now), self.circuit.not_before());
+        let (now, not_before) = (self.time.observe(now), self.circuit.not_before(true));
         if now < not_before {
             return Probe::Wait(self.time.instant(not_before));
         }
@@ -234,7 +263,7 @@ mod tests {
     use crate::consumer::state::fixtures::turn;
 
     const CONFIG: CircuitBreaker =
-        CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1) };
+        CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1), give_up_after: None };
 
     fn fail(breaker: &mut Breaker, offset: u64, group: &str, now: Instant) -> Blame {
         breaker.failed(

@@ -7,6 +7,7 @@ mod probes;
 pub(crate) use breaker::{Blame, Probe};
 pub(crate) use pauses::PauseTarget;
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use self::breaker::Breaker;
@@ -14,7 +15,7 @@ use self::pauses::Pauses;
 use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{RateLimiter, Scope, Spacing, Timeline, Turn, TurnId};
+use crate::executor::{Fate, RateLimiter, Scope, Spacing, Timeline, Turn, TurnId};
 use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId};
@@ -33,6 +34,8 @@ pub(crate) struct Admission {
     concurrency_cap: usize,
     rate: Option<RateLimiter>,
     time: Timeline,
+    /// A handler has postponed every turn. It is cleared when a turn is wanted after that time.
+    postponed_until: Option<Instant>,
     pauses: Pauses,
     /// The deferred turns of paused partitions and groups.
     paused_turns: Vec<Turn>,
@@ -52,6 +55,7 @@ impl Admission {
             concurrency_cap: usize::MAX,
             rate: options.turns_per_second.and_then(rate_limiter),
             time: Timeline::default(),
+            postponed_until: None,
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
             breaker: options.circuit_breaker.map(Breaker::new),
@@ -88,6 +92,18 @@ impl Admission {
     /// Returns whether anything changed. The caller must then take the deferred turns.
     pub(super) fn set_paused(&mut self, target: &PauseTarget, paused: bool) -> bool {
         self.pauses.set(target, paused)
+    }
+
+    /// Starts no turn before `until`. Returns true if turns could start until now.
+    pub(super) fn postpone(&mut self, until: Instant) -> bool {
+        let before = self.postponed_until;
+        self.postponed_until = before.max(Some(until));
+        before.is_none()
+    }
+
+    #[inline]
+    pub(super) const fn postponed_until(&self) -> Option<Instant> {
+        self.postponed_until
     }
 
     /// The id now belongs to another log, whose partitions are not paused.
@@ -200,6 +216,28 @@ impl Admission {
         self.breaker.iter_mut().for_each(|it| it.excuse(record));
     }
 
+    /// See [`Breaker::give_up`]. With tenants, each gives up by itself.
+    pub(super) fn give_up(
+        &mut self,
+        read: impl FnOnce() -> HashMap<Claim, Offset>,
+        now: Instant,
+    ) -> bool {
+        !self.has_tenants && self.breaker.as_mut().is_some_and(|it| it.give_up(read, now))
+    }
+
+    pub(super) fn fate(&mut self, turn: &Turn, now: Instant) -> Option<Fate> {
+        self.breaker.as_mut()?.fate(turn, now)
+    }
+
+    pub(super) fn restart_outage(&mut self) {
+        self.breaker.iter_mut().for_each(Breaker::restart);
+    }
+
+    /// The record has reached the policy.
+    pub(super) fn forget(&mut self, record: (Claim, Offset)) {
+        self.breaker.iter_mut().for_each(|it| it.forget(record));
+    }
+
     /// The `new` record runs instead of the `old` one.
     pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
         self.breaker.iter_mut().for_each(|it| it.replace(old, new));
@@ -228,6 +266,12 @@ impl Admission {
     /// Until when no turn may start. `writes` counts the turns being written to dead-letter logs.
     #[inline]
     pub(super) fn closed_until(&mut self, now: Instant, writes: usize) -> Option<Instant> {
+        if let Some(until) = self.postponed_until {
+            if now < until {
+                return Some(until);
+            }
+            self.postponed_until = None;
+        }
         let rate_allows_at = self.rate.as_ref().and_then(|rate| {
             let at = rate.not_before();
             if at > self.time.observe(now) { self.time.instant(at) } else { None }

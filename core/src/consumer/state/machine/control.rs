@@ -35,7 +35,10 @@ impl State {
             }
         } else {
             match target {
-                PauseTarget::Consumer => self.end_wait(Wait::Paused, |_| true, now),
+                PauseTarget::Consumer => {
+                    self.end_wait(Wait::Paused, |_| true, now);
+                    self.restart_outages(None);
+                }
                 PauseTarget::Partition(id) => {
                     self.end_wait(Wait::Paused, |(of, _)| of.partition == *id, now);
                 }
@@ -53,7 +56,8 @@ impl State {
     /// Whether a turn that a worker took earlier may still start.
     pub(crate) fn may_start(&self, turn: &Turn) -> bool {
         !self.admission.is_turn_paused(turn)
-            && !self.executor.chains().is_some_and(|chains| chains.is_tenant_paused(turn.id()))
+            && self.admission.postponed_until().is_none()
+            && !self.executor.chains().is_some_and(|chains| chains.is_turn_held_back(turn.id()))
             && !self.assignment.is_cancelled(turn.claim())
     }
 
@@ -123,6 +127,12 @@ impl State {
         }
         if of_tenant == Blame::NewOutage {
             report(tenant);
+        }
+        if (blame == Blame::Outage || of_tenant == Blame::Outage)
+            && self.give_up(running, error, now, effects)
+        {
+            self.admission.forget((running.claim, offset));
+            return Blame::GivenUp;
         }
         if of_tenant == Blame::Record {
             return blame;

@@ -94,6 +94,9 @@ impl State {
     /// Retries the blocked groups of a key. Returns whether there were any.
     pub(crate) fn unblock(&mut self, group: &GroupKey, effects: &mut Effects) -> bool {
         let scopes = self.waits.blocked_with(group);
+        if !scopes.is_empty() {
+            self.restart_outages(Some(group));
+        }
         for scope in &scopes {
             self.waits.remove(scope, Wait::Failed);
         }

@@ -152,6 +152,7 @@ impl State {
     pub(super) fn is_blocked(&self, partition: PartitionId, now: Instant) -> bool {
         let claim = self.assignment.claim(partition).zip(self.executor.chains());
         self.admission.waits_of(&Scope { partition, key: None }).next().is_none()
+            && self.admission.postponed_until().is_none_or(|until| until <= now)
             && claim.is_some_and(|(claim, chains)| {
                 chains.is_blocked(claim, now)
                     || chains.has_blocked_tenant(claim, now) && !self.is_nothing_due(claim, now)

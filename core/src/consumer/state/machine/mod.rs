@@ -9,6 +9,7 @@ mod delays;
 mod failures;
 mod lagging;
 mod ordering_keys;
+mod outages;
 mod outputs;
 mod ownership;
 mod parking;
@@ -106,6 +107,8 @@ pub(crate) struct State {
     commit_in_flight: Option<CommitFuture>,
     /// The membership waits for the executor to drop below its budget.
     reader_waits: bool,
+    /// The partitions of all source logs. They are counted only with tenants.
+    partitions_total: u64,
 }
 
 impl State {
@@ -174,6 +177,7 @@ impl State {
             drains: Vec::new(),
             commit_in_flight: None,
             reader_waits: false,
+            partitions_total: 0,
             config,
         }
     }

@@ -75,6 +75,7 @@ impl State {
             }
         }
         if !claims.is_empty() {
+            self.update_portion(now);
             effects.hook = Some(HookCall::Assigned(claims));
         }
         if let Some(error) = failure {
@@ -247,6 +248,7 @@ impl State {
             claims.push(claim);
         }
         if !claims.is_empty() {
+            self.update_portion(now);
             (effects.hook, effects.wake_workers) = (Some(HookCall::Revoked(claims)), true);
         }
         forced

@@ -24,6 +24,7 @@ impl State {
         let is_quiet = self.running.last_start().is_none_or(is_long_ago);
         // Retries and probes start turns without making room. But while ready turns start, a limit sets the pace.
         if self.open_turns() >= self.admission.concurrency()
+            || self.admission.postponed_until().is_some_and(|until| now < until)
             || !is_quiet && self.has_startable_turns()
         {
             return None;

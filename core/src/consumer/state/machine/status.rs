@@ -109,7 +109,7 @@ impl State {
         let health = self.health(now.0);
         let chains = self.executor.chains();
         let (tenants, tenant_counts) =
-            chains.map(|it| it.tenant_overview(TOP_GROUPS)).unwrap_or_default();
+            chains.map(|it| it.tenant_overview(TOP_GROUPS, now.0)).unwrap_or_default();
         let paused_tenants = chains.into_iter().flat_map(Chains::paused_tenants);
         let describe = |scopes: Vec<Scope>| {
             scopes.iter().map(|scope| self.group_status(scope, now)).collect::<Vec<_>>()
@@ -172,6 +172,10 @@ impl State {
             ..ClaimOverview::default()
         });
         let (oldest_offset, oldest_age) = self.oldest(partition, &overview, wall);
+        let chains = self.executor.chains();
+        let oldest_offset = oldest_offset.and_then(|oldest| {
+            chains.map_or(Some(oldest), |it| it.oldest_not_stopped(claim, oldest))
+        });
         Some(PartitionStatus {
             log: self.config.name_of(partition),
             partition,
@@ -213,8 +217,10 @@ impl State {
             }
             let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
             status.state = explain.state.into();
-            status.due_in =
-                time.and_then(|time| self.due_in(scope.partition, explain.head, time, now));
+            status.due_in = match explain.state {
+                GroupState::Postponed { until } => Some(until.saturating_duration_since(now)),
+                _ => time.and_then(|time| self.due_in(scope.partition, explain.head, time, now)),
+            };
             status.state_age = Some(now.saturating_duration_since(explain.since));
             status.head = Some(HeadRecord {
                 offset: explain.head,

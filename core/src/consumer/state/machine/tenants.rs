@@ -8,7 +8,7 @@ use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::Blame;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, CircuitFailure, Scope, TenantLimits, Turn};
+use crate::executor::{Chains, CircuitFailure, Portion, Scope, TenantLimits, TenantStatus, Turn};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::{GroupCursor, GroupKey, Offset, Progress};
@@ -44,6 +44,26 @@ impl State {
     ) {
         self.executor.chains_mut().into_iter().for_each(|it| it.set_tenant_limits(tenant, limits));
         effects.wake_workers = true;
+    }
+
+    pub(crate) fn tenant_status(&self, tenant: &GroupKey, now: Instant) -> Option<TenantStatus> {
+        self.executor.chains()?.tenant_status(tenant, now)
+    }
+
+    /// The source logs have this many partitions.
+    pub(crate) fn set_partitions_total(&mut self, total: u64, now: Instant, effects: &mut Effects) {
+        if std::mem::replace(&mut self.partitions_total, total) != total {
+            self.update_portion(now);
+            effects.wake_workers = true;
+        }
+    }
+
+    /// A partition counts until it is released, which is before its next owner counts it.
+    pub(super) fn update_portion(&mut self, now: Instant) {
+        let portion = Portion { owned: self.assignment.len() as u64, total: self.partitions_total };
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.set_portion(portion, now);
+        }
     }
 
     /// Keeps a redrive turn and returns true, if its tenant must wait.

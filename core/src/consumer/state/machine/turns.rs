@@ -52,9 +52,14 @@ impl State {
                 }
             }
             // The executor finds out that progress is full only when it tries to start a turn.
-            self.check_waiting_groups(now, effects);
+            if self.admission.postponed_until().is_none() {
+                self.check_waiting_groups(now, effects);
+            }
             self.check_backlogs();
-            is_held = idle && !has_started && self.has_startable_turns();
+            is_held = idle
+                && !has_started
+                && self.admission.postponed_until().is_none()
+                && self.has_startable_turns();
         }
         self.running.set_held(is_held, now);
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
@@ -102,12 +107,16 @@ impl State {
                         && let Some(turn) = self.pass_barriers(turn, false, now, effects)
                         && let Some(turn) = self.finish_filtered(turn, now, effects)
                         && let Some(turn) = self.pass_delay(turn, now, effects)
+                        && let Some(turn) = self.pass_outage(turn, now, effects)
                         && let Some(turn) = self.screen(turn)
                         && !self.waits_for_tenant(&turn, now)
                         && let turn = self.hide_records(turn)
                         && let Some(turn) = self.start(turn, now, effects)
                         && !self.push_started(turn, started, now, effects)
                     {
+                        return true;
+                    }
+                    if !self.lifecycle.is_running() {
                         return true;
                     }
                 }
@@ -351,6 +360,27 @@ impl State {
                 chains.tenant_turn_postponed(running.id);
             }
         }
+    }
+
+    /// The handler has postponed the turn's tenant, or without tenants the consumer. Returns true if workers must check
+    /// the turns that they have taken.
+    pub(crate) fn postpone_tenant(&mut self, turn: TurnId, until: Instant, now: Instant) -> bool {
+        let has_tenants = self.config.options.tenant.is_some();
+        let is_new = match self.executor.chains_mut().filter(|_| has_tenants) {
+            Some(chains) => chains.postpone_tenant(turn, until, now),
+            None => {
+                let is_new = self.admission.postpone(until);
+                self.retries.restart(|_| true, self.admission.postponed_until().unwrap_or(until));
+                is_new
+            }
+        };
+        if is_new {
+            // Turns that wait for their crash marks have passed the gate already.
+            for partition in self.assignment.partitions() {
+                self.cancel_guarded_turns(partition, now);
+            }
+        }
+        is_new
     }
 
     /// A group waits for its failed record at `offset`.

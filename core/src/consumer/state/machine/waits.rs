@@ -59,6 +59,10 @@ impl State {
         {
             explain.state = GroupState::Delayed { until };
         }
+        if let (GroupState::Ready, Some(until)) = (explain.state, self.admission.postponed_until())
+        {
+            explain.state = GroupState::Postponed { until };
+        }
         if explain.state == GroupState::Ready && self.are_outputs_full() {
             explain.state = GroupState::OutputsFull;
         }

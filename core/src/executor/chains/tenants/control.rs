@@ -8,7 +8,7 @@ use super::outage::Outage;
 use super::share::average;
 use crate::executor::chains::Chains;
 use crate::executor::{
-    CircuitFailure, Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId,
+    Portion, Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId,
 };
 use crate::types::{GroupKey, TenantRule};
 
@@ -18,6 +18,22 @@ impl Chains {
         if let Some(tenants) = self.tenants.as_mut().filter(|it| it.concurrency != turns) {
             tenants.concurrency = turns;
             tenants.reconfigure(None);
+        }
+    }
+
+    /// Sets this member's portion of the shared rates.
+    pub(crate) fn set_portion(&mut self, portion: Portion, now: Instant) {
+        let Some(tenants) = self.tenants_at(now) else { return };
+        let before = std::mem::replace(&mut tenants.allotment.portion, portion);
+        if before == portion {
+            return;
+        }
+        if portion.exceeds(before) {
+            tenants.allotment.grown_at = tenants.now;
+        }
+        for id in tenants.ids_of(None) {
+            tenants.all[id as usize].share.set_portion(before, portion, tenants.now);
+            tenants.update(id);
         }
     }
 
@@ -64,12 +80,11 @@ impl Chains {
         all.any(|tenant| tenant.circuit.is_open() && tenant.has_work())
     }
 
-    /// Whether the tenant of a group that has records is paused, or its circuit breaker is open.
+    /// Whether the tenant of a group that has records is [stopped](Tenants::is_stopped).
     pub(crate) fn is_tenant_stopped(&self, scope: &Scope) -> bool {
         let Some(tenants) = &self.tenants else { return false };
         let chain = self.find(scope).filter(|chain| self.groups.get(*chain).len > 0);
-        let state = chain.map(|chain| tenants.state(tenants.of(chain)));
-        matches!(state, Some(TenantState::Paused | TenantState::CircuitOpen))
+        chain.is_some_and(|chain| tenants.is_stopped(tenants.of(chain)))
     }
 
     /// A turn of this executor or of the redrive executor starts.
@@ -109,41 +124,11 @@ impl Chains {
         // Not the tenant's own limit: under a low one, its failing groups would reopen the breaker after a few turns.
         let enough = if tenant.has_work() { tenants.concurrency } else { 0 };
         let closed = (succeeded && tenant.circuit.succeeded(enough, now)).then(|| {
-            tenant.resumed_at = Some(now);
+            tenant.resumed_at = tenant.resumed_at.max(Some(now));
             tenant.name.clone()
         });
         tenants.requeue(id);
         closed
-    }
-
-    /// Returns the turn's tenant, and whether its circuit breaker was open before the failure and is open now.
-    pub(crate) fn tenant_turn_failed(
-        &mut self,
-        turn: TurnId,
-        failure: CircuitFailure<'_>,
-        now: Instant,
-    ) -> Option<(GroupKey, bool, bool)> {
-        let tenants = self.tenants.as_mut()?;
-        tenants.advance(self.time.observe(now));
-        let ((id, _), rules) = (*tenants.running.get(&turn)?, tenants.options.breaker?);
-        tenants.failed.extend((!turn.is_redrive()).then(|| self.turns.chain(turn.index)));
-        let tenant = &mut tenants.all[id as usize];
-        let was_open = tenant.circuit.is_open();
-        tenant.circuit.failed(failure, rules, tenants.now);
-        let result = (tenant.name.clone(), was_open, tenant.circuit.is_open());
-        tenants.update(id);
-        Some(result)
-    }
-
-    /// Probes then prefer other groups, as after a failure.
-    pub(crate) fn tenant_turn_postponed(&mut self, turn: TurnId) {
-        if let Some(tenants) = &mut self.tenants
-            && tenants.options.breaker.is_some()
-            && tenants.running.contains_key(&turn)
-            && !turn.is_redrive()
-        {
-            tenants.failed.insert(self.turns.chain(turn.index));
-        }
     }
 
     /// When the last pause or outage of a running turn's tenant ended.
@@ -152,9 +137,11 @@ impl Chains {
         self.time.instant(tenants.all[tenants.running.get(&turn)?.0 as usize].resumed_at?)
     }
 
-    pub(crate) fn is_tenant_paused(&self, turn: TurnId) -> bool {
-        let is_paused = |it: &Tenants| Some(it.all[it.running.get(&turn)?.0 as usize].is_paused);
-        self.tenants.as_deref().and_then(is_paused).unwrap_or(false)
+    /// Whether the tenant of a turn was paused or postponed after the turn was taken.
+    pub(crate) fn is_turn_held_back(&self, turn: TurnId) -> bool {
+        let Some(tenants) = &self.tenants else { return false };
+        let id = tenants.running.get(&turn).map(|(id, _)| *id);
+        id.is_some_and(|id| tenants.all[id as usize].is_paused || tenants.is_postponed(id))
     }
 
     /// Keeps a copy of a redrive turn and returns true, if its tenant must wait.
@@ -194,7 +181,11 @@ impl Chains {
     }
 
     /// Up to `count` tenants: first those that wait, then by their groups. Takes time linear in the tenants.
-    pub(crate) fn tenant_overview(&self, count: usize) -> (Vec<TenantStatus>, TenantCounts) {
+    pub(crate) fn tenant_overview(
+        &self,
+        count: usize,
+        now: Instant,
+    ) -> (Vec<TenantStatus>, TenantCounts) {
         let (mut top, mut counts) = (Vec::new(), TenantCounts::default());
         let Some(tenants) = &self.tenants else { return (Vec::new(), counts) };
         for (id, tenant) in (0..).zip(&tenants.all) {
@@ -208,28 +199,54 @@ impl Chains {
                 TenantState::Paused => &mut counts.paused,
                 TenantState::CircuitOpen => &mut counts.circuit_open,
             } += 1;
-            let rank = (Reverse((state, tenant.chains)), id);
+            let rank = (Reverse((state, tenants.is_postponed(id), tenant.chains)), id);
             top.insert(top.partition_point(|other| *other < rank), rank);
             top.truncate(count);
         }
-        let describe = |(Reverse((state, groups)), id): (Reverse<_>, u32)| {
-            let tenant = &tenants.all[id as usize];
-            let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
-            let hash = TenantRule::hash(&tenant.name);
-            TenantStatus {
-                name: tenant.name.clone(),
-                state,
-                groups,
-                running: tenant.share.running(),
-                isolated: claims.filter(|it| it.cursors.find_tenant(hash).is_some()).count(),
-                limits: tenant.share.limits(),
-                circuit_error: tenant.circuit.error().map(str::to_owned),
-            }
-        };
-        (top.into_iter().map(describe).collect(), counts)
+        (top.into_iter().map(|(_, id)| self.describe_tenant(tenants, id, now)).collect(), counts)
     }
 
-    fn tenants_at(&mut self, now: Instant) -> Option<&mut Tenants> {
+    /// `None` if the tenant is not in memory, not paused, and has no limits of its own.
+    pub(crate) fn tenant_status(&self, name: &GroupKey, now: Instant) -> Option<TenantStatus> {
+        let tenants = self.tenants.as_ref()?;
+        if let Some(id) = tenants.ids.get(name) {
+            return Some(self.describe_tenant(tenants, *id, now));
+        }
+        let is_paused = tenants.paused.contains(name);
+        (is_paused || tenants.options.overrides.contains_key(name)).then(|| TenantStatus {
+            name: name.clone(),
+            state: if is_paused { TenantState::Paused } else { TenantState::Active },
+            groups: 0,
+            running: 0,
+            isolated: self.partitions_isolating(name),
+            limits: tenants.limits_of(name),
+            circuit_error: None,
+            postponed_for: None,
+        })
+    }
+
+    fn describe_tenant(&self, tenants: &Tenants, id: u32, now: Instant) -> TenantStatus {
+        let tenant = &tenants.all[id as usize];
+        let postponed_until = tenants.postponed_until(id).and_then(|at| self.time.instant(at));
+        TenantStatus {
+            name: tenant.name.clone(),
+            state: tenants.state(id),
+            groups: tenant.chains,
+            running: tenant.share.running(),
+            isolated: self.partitions_isolating(&tenant.name),
+            limits: tenant.share.limits(),
+            circuit_error: tenant.circuit.error().map(str::to_owned),
+            postponed_for: postponed_until.and_then(|at| at.checked_duration_since(now)),
+        }
+    }
+
+    fn partitions_isolating(&self, name: &GroupKey) -> usize {
+        let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
+        let hash = TenantRule::hash(name);
+        claims.filter(|it| it.cursors.find_tenant(hash).is_some()).count()
+    }
+
+    pub(super) fn tenants_at(&mut self, now: Instant) -> Option<&mut Tenants> {
         let tenants = self.tenants.as_mut()?;
         tenants.advance(self.time.observe(now));
         Some(tenants)
@@ -237,21 +254,27 @@ impl Chains {
 }
 
 impl Tenants {
-    /// Applies the settings to one tenant, or to all.
-    fn reconfigure(&mut self, name: Option<&GroupKey>) {
+    /// The id of one tenant if it is known, or those of all.
+    pub(super) fn ids_of(&self, name: Option<&GroupKey>) -> Vec<u32> {
         let mut ids: Vec<_> = match name {
             Some(name) => self.ids.get(name).copied().into_iter().collect(),
             None => self.ids.values().copied().collect(),
         };
         // A simulation replays only if they queue in a fixed order.
         ids.sort_unstable();
-        for id in ids {
+        ids
+    }
+
+    /// Applies the settings to one tenant, or to all.
+    fn reconfigure(&mut self, name: Option<&GroupKey>) {
+        for id in self.ids_of(name) {
             let name = self.name(id);
             let (limits, is_paused) = (self.limits_of(name), self.paused.contains(name));
             let tenant = &mut self.all[id as usize];
-            tenant.share.set_limits(limits, self.now);
+            tenant.share.set_limits(limits, self.allotment, self.now);
             if std::mem::replace(&mut tenant.is_paused, is_paused) && !is_paused {
-                tenant.resumed_at = Some(self.now);
+                tenant.resumed_at = tenant.resumed_at.max(Some(self.now));
+                tenant.circuit.restart();
             }
             self.requeue(id);
         }

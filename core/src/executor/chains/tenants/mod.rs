@@ -6,13 +6,14 @@
 //! A turn counts only once the consumer reports that it starts, because the consumer may keep or finish it instead.
 
 mod control;
+mod failures;
 mod outage;
 mod share;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use self::outage::Outage;
-use self::share::{Share, Usage};
+use self::share::{Allotment, Share, Usage};
 use super::chain::ChainTable;
 use super::entries::NIL;
 use super::ready::{Ready, Work};
@@ -28,6 +29,7 @@ pub(super) struct Tenants {
     options: TenantOptions,
     paused: HashSet<GroupKey>,
     concurrency: usize,
+    allotment: Allotment,
     /// The tenants that have chains or turns, or whose rate or circuit breaker still applies.
     ids: HashMap<GroupKey, u32>,
     all: Vec<Tenant>,
@@ -67,7 +69,9 @@ struct Tenant {
     is_paused: bool,
     share: Share,
     circuit: Circuit,
-    /// When its last pause or outage ended.
+    /// A handler has postponed all its turns.
+    postponed_until: Nanos,
+    /// When its last pause, postponement or outage ended.
     resumed_at: Option<Nanos>,
     chains: usize,
     ready: Ready,
@@ -87,6 +91,7 @@ impl Tenants {
             options,
             paused: HashSet::new(),
             concurrency: usize::MAX,
+            allotment: Allotment::default(),
             ids: HashMap::new(),
             all: Vec::new(),
             free: Vec::new(),
@@ -140,11 +145,29 @@ impl Tenants {
             TenantState::Paused
         } else if tenant.circuit.is_open() {
             TenantState::CircuitOpen
-        } else if tenant.has_work() && self.not_before(tenant) > self.now {
+        } else if self.is_postponed(id) || tenant.has_work() && self.not_before(tenant) > self.now {
             TenantState::Limited
         } else {
             TenantState::Active
         }
+    }
+
+    pub(super) fn is_postponed(&self, id: u32) -> bool {
+        self.postponed_until(id).is_some()
+    }
+
+    pub(super) fn postponed_until(&self, id: u32) -> Option<Nanos> {
+        Some(self.all[id as usize].postponed_until).filter(|until| *until > self.now)
+    }
+
+    /// Whether it is paused or postponed, or its circuit breaker is open.
+    pub(super) fn is_stopped(&self, id: u32) -> bool {
+        let tenant = &self.all[id as usize];
+        tenant.is_paused || tenant.circuit.is_open() || self.is_postponed(id)
+    }
+
+    pub(super) fn is_stopped_by_name(&self, name: &GroupKey) -> bool {
+        self.ids.get(name).map_or_else(|| self.paused.contains(name), |id| self.is_stopped(*id))
     }
 
     /// The chain is about to get a record with this key.
@@ -237,7 +260,7 @@ impl Tenants {
             self.floor = self.floor.max(rank);
         }
         let Tenant { ready, circuit, .. } = &mut self.all[id as usize];
-        let chain = if circuit.is_open() {
+        let chain = if circuit.is_open() && circuit.gives_up_until() <= self.now {
             ready.pop_probe(groups, circuit.probes_oldest(), |chain| self.failed.contains(&chain))
         } else {
             ready.restore_failed(groups);
@@ -287,7 +310,7 @@ impl Tenants {
         let (name, id) = (name.detached(), self.free.pop().unwrap_or(self.all.len() as u32));
         let tenant = Tenant {
             is_paused: self.paused.contains(&name),
-            share: Share::new(self.limits_of(&name), self.estimate),
+            share: Share::new(self.limits_of(&name), self.allotment, self.estimate),
             name: name.clone(),
             ..Tenant::default()
         };
@@ -305,11 +328,12 @@ impl Tenants {
     }
 
     /// When the tenant may start a turn; `Nanos::MAX` if that depends on more than time.
-    fn not_before(&self, Tenant { is_paused, share, circuit, .. }: &Tenant) -> Nanos {
+    fn not_before(&self, tenant: &Tenant) -> Nanos {
+        let Tenant { is_paused, share, circuit, ready, postponed_until, .. } = tenant;
         if *is_paused || share.running() >= share.turns_max(self.concurrency) {
             return Nanos::MAX;
         }
-        share.not_before().max(circuit.not_before())
+        share.not_before().max(circuit.not_before(ready.has_untried())).max(*postponed_until)
     }
 
     /// Like [`update`](Self::update), after a change of the tenant's rank.
@@ -324,9 +348,11 @@ impl Tenants {
     fn update(&mut self, id: u32) {
         let not_before = self.not_before(&self.all[id as usize]);
         let (tenant, may_start) = (&mut self.all[id as usize], not_before <= self.now);
-        let counted = if may_start { tenant.ready.records() } else { 0 };
+        // Records that are given up need no worker, so no limit applies to them.
+        let gives_up = !tenant.is_paused && self.now < tenant.circuit.gives_up_until();
+        let counted = if may_start || gives_up { tenant.ready.records() } else { 0 };
         self.records = self.records + counted - std::mem::replace(&mut tenant.counted, counted);
-        let is_probing = self.outage.is_some() && tenant.shares_probes();
+        let is_probing = self.outage.is_some() && !gives_up && tenant.shares_probes();
         let is_stale =
             |(rank, _): &mut (Usage, u64)| counted == 0 || is_probing != (*rank == PROBING);
         if let Some((rank, arrival)) = tenant.place.take_if(is_stale) {
@@ -345,7 +371,9 @@ impl Tenants {
         }
         let is_idle = tenant.chains + tenant.share.running() + tenant.redrives.len() == 0;
         let wake_at = if is_idle {
-            tenant.share.rested_at().max(tenant.circuit.needed_until())
+            tenant.share.rested_at().max(tenant.circuit.needed_until()).max(tenant.postponed_until)
+        } else if gives_up {
+            tenant.circuit.gives_up_until()
         } else {
             not_before
         };

@@ -1,7 +1,7 @@
 //! Accounts for the worker time and the rate that one tenant uses.
 
 use crate::executor::chains::timers::Nanos;
-use crate::executor::{RateLimiter, Spacing, TenantLimits};
+use crate::executor::{Portion, RateLimiter, Spacing, TenantLimits};
 
 /// Worker time divided by weight. The tenant with the least runs next.
 pub(super) type Usage = u128;
@@ -10,7 +10,14 @@ pub(super) type Usage = u128;
 const TURN_MIN: Nanos = 1_000;
 /// Keeps the cost of a short turn above zero under any weight.
 const SCALE: Usage = 1 << 32;
-const SECOND: Nanos = 1_000_000_000;
+
+/// What this member has of the shared rates.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Allotment {
+    pub(super) portion: Portion,
+    /// When the portion last grew. Until then, another member could use that part of the burst.
+    pub(super) grown_at: Nanos,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Share {
@@ -25,19 +32,33 @@ pub(super) struct Share {
 }
 
 impl Share {
-    pub(super) fn new(limits: TenantLimits, estimate: Nanos) -> Self {
-        let rate = RateLimiter::new(spacing(limits));
-        Self { limits, rate, estimate: estimate.max(TURN_MIN), ..Self::default() }
+    pub(super) fn new(limits: TenantLimits, allotment: Allotment, estimate: Nanos) -> Self {
+        let mut share = Self { estimate: estimate.max(TURN_MIN), ..Self::default() };
+        share.set_limits(limits, allotment, 0);
+        share
     }
 
     pub(super) const fn limits(&self) -> TenantLimits {
         self.limits
     }
 
-    pub(super) fn set_limits(&mut self, limits: TenantLimits, now: Nanos) {
+    pub(super) fn set_limits(&mut self, limits: TenantLimits, allotment: Allotment, now: Nanos) {
         self.charge(now);
-        self.limits = limits;
-        self.rate.set_spacing(spacing(limits), now);
+        let was_shared = is_shared(std::mem::replace(&mut self.limits, limits));
+        self.rate.set_spacing(spacing(limits, allotment.portion), now);
+        if is_shared(limits) && !was_shared {
+            self.rate.empty_at(allotment.grown_at);
+        }
+    }
+
+    /// The member's portion has changed from `before`.
+    pub(super) fn set_portion(&mut self, before: Portion, portion: Portion, now: Nanos) {
+        if is_shared(self.limits) {
+            self.rate.rescale(spacing(self.limits, portion), now);
+            if before.owned == 0 {
+                self.rate.empty_at(now);
+            }
+        }
     }
 
     pub(super) const fn running(&self) -> usize {
@@ -96,10 +117,13 @@ impl Share {
     }
 }
 
-fn spacing(limits: TenantLimits) -> Spacing {
-    let Some(rate) = limits.turns_per_second else { return Spacing::default() };
-    let (interval, burst) = (SECOND.div_ceil(rate.into()), limits.burst.unwrap_or(rate / 10));
-    Spacing::new(interval, interval * u64::from(burst))
+fn is_shared(limits: TenantLimits) -> bool {
+    limits.shared == Some(true) && limits.turns_per_second.is_some()
+}
+
+fn spacing(limits: TenantLimits, portion: Portion) -> Spacing {
+    let whole = limits.turns_per_second.map(|rate| rate.spacing(limits.burst)).unwrap_or_default();
+    if is_shared(limits) { whole.divided(portion) } else { whole }
 }
 
 /// The workers that busy tenants leave to the others.

@@ -1,0 +1,93 @@
+//! Leaves the backlog of an outage that has lasted too long to the failure policy.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::attempt::Running;
+use crate::consumer::observe::observe;
+use crate::consumer::state::effects::Effects;
+use crate::executor::{Fate, Turn, Verdict};
+use crate::failure::Failure;
+use crate::observe::TurnEnd;
+use crate::types::GroupKey;
+
+impl State {
+    /// A turn has failed under an open circuit breaker. Returns true if that gives up its backlog.
+    pub(super) fn give_up(
+        &mut self,
+        running: &Running,
+        error: &str,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        let read = || self.assignment.positions().collect();
+        let kept = if self.admission.give_up(read, now) {
+            Some(self.admission.take_deferred())
+        } else {
+            self.executor.chains_mut().and_then(|it| it.give_up_tenant(running.id, read, now))
+        };
+        let Some(kept) = kept else { return false };
+        for turn in kept {
+            // Only these redrives are given up. A later one may follow a repair, so it waits for a probe.
+            if turn.is_redriven()
+                && !self.admission.is_turn_paused(&turn)
+                && !self.dead_letters.withdraw(&turn)
+            {
+                self.end_keep(&turn, now);
+                self.fail_untried(turn, error, now, effects);
+            } else {
+                self.return_turn(&turn, now, effects);
+            }
+        }
+        effects.wake_workers = true;
+        true
+    }
+
+    /// Returns the turn, unless its circuit breaker is giving up a backlog.
+    pub(super) fn pass_outage(
+        &mut self,
+        turn: Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        let may_give_up =
+            self.config.options.circuit_breaker.is_some_and(|it| it.give_up_after.is_some());
+        if !may_give_up || turn.is_redriven() || self.admission.is_turn_paused(&turn) {
+            return Some(turn);
+        }
+        let of_tenant = self.executor.chains().and_then(|chains| chains.tenant_fate(&turn));
+        match of_tenant.or_else(|| self.admission.fate(&turn, now)) {
+            None => return Some(turn),
+            Some(Fate::Policy(error)) => self.fail_untried(turn, &error, now, effects),
+            Some(Fate::Wait(until)) => {
+                self.complete(turn.id(), Verdict::again(until, false), now, effects)
+            }
+        }
+        None
+    }
+
+    /// An operator has let a group run again, or all.
+    pub(super) fn restart_outages(&mut self, group: Option<&GroupKey>) {
+        self.admission.restart_outage();
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.restart_outages(group);
+        }
+    }
+
+    fn fail_untried(&mut self, turn: Turn, error: &str, now: Instant, effects: &mut Effects) {
+        self.retries.turn_taken(&turn);
+        self.holds.turn_taken(&turn);
+        self.waits.turn_taken(&turn);
+        let turn = self.hide_records(turn).into_head();
+        let running = Running { attempt: turn.attempt() - 1, ..Running::of(&turn) };
+        self.retries.forget((running.claim, running.offset));
+        self.admission.forget((running.claim, running.offset));
+        let why = format!("the outage has outlasted `give_up_after`; the last probe had a {error}");
+        let ended = running.given_up(&self.config, (Failure::transient(why), TurnEnd::Transient));
+        observe(&self.config, running.claim, |events| {
+            events.began(&running);
+            events.ended(&running, &ended);
+        });
+        self.end_turn(ended, now, effects);
+    }
+}
