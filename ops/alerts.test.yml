@@ -212,6 +212,33 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
 
+  - name: a waiting tenant fires one warning with its name for all replicas, and nothing critical
+    interval: 30s
+    input_series:
+      - series: 'procession_tenants_waiting{messaging_consumer_group_name="a", instance="1", procession_tenant="acme", procession_state="circuit_open"}'
+        values: 1x20
+      - series: 'procession_tenants_waiting{messaging_consumer_group_name="a", instance="2", procession_tenant="acme", procession_state="circuit_open"}'
+        values: 1x20
+      - series: 'procession_tenants_waiting{messaging_consumer_group_name="a", instance="1", procession_tenant="zeta", procession_state="paused"}'
+        values: 1x20
+      - series: 'procession_tenants_waiting{messaging_consumer_group_name="a", instance="1", procession_tenant="brief", procession_state="postponed"}'
+        values: 1 1 0x18
+      - series: 'procession_tenants{messaging_consumer_group_name="a", instance="1", procession_state="circuit_open"}'
+        values: 1x20
+      - series: 'procession_partition_stall_time{messaging_consumer_group_name="a", instance="1"}'
+        values: 0x20
+      - series: 'procession_partition_oldest_age{messaging_consumer_group_name="a", instance="1"}'
+        values: 0+30x20
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 270s
+        exp_samples: []
+      - expr: count by (alertname, severity, procession_tenant) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="ProcessionTenantWaiting", severity="warning", procession_tenant="acme"}', value: 1}
+          - {labels: '{alertname="ProcessionTenantWaiting", severity="warning", procession_tenant="zeta"}', value: 1}
+
   - name: an outbox fires once for all relays, without the old values of one that is down
     interval: 30s
     input_series:

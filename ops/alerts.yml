@@ -2,6 +2,7 @@
 groups:
   - name: procession
     rules:
+      # The stall time leaves out the records of the tenants that ProcessionTenantWaiting reports.
       - alert: ProcessionPartitionStuck
         expr: |
           (procession_partition_stall_time > 60 unless procession_partition_paused == 1)
@@ -75,8 +76,24 @@ groups:
           summary: The circuit breaker of {{ $labels.messaging_consumer_group_name }} is open on {{ $labels.instance }}
           description: A dependency of the handler is down. The consumer continues when a probe succeeds.
 
+      # A tenant that is postponed again and again runs for a moment in between.
+      - alert: ProcessionTenantWaiting
+        expr: |
+          max by (messaging_consumer_group_name, procession_tenant, procession_state) (
+            max_over_time(procession_tenants_waiting[1m])
+          ) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tenant {{ $labels.procession_tenant }} of {{ $labels.messaging_consumer_group_name }} waits: {{ $labels.procession_state }}"
+          description: Other tenants run, but its backlog holds back retention. The admin page has its error. Resume it, or fix its endpoint.
+
+      # For when no tenant is named for long enough, as with members of an earlier release.
       - alert: ProcessionTenantCircuitOpen
-        expr: sum by (messaging_consumer_group_name) (procession_tenants{procession_state="circuit_open"}) > 0
+        expr: |
+          sum by (messaging_consumer_group_name) (procession_tenants{procession_state="circuit_open"}) > 0
+          unless on (messaging_consumer_group_name) ALERTS{alertname="ProcessionTenantWaiting", alertstate="firing", procession_state="circuit_open"}
         for: 5m
         labels:
           severity: warning
