@@ -75,6 +75,7 @@ fn run_during(
             "blocked" => Err(Failure::permanent("account closed")),
             "parked" => Err(Failure::corrupt("not JSON")),
             "postponed" => Err(Failure::postpone(SECOND * 600)),
+            "throttled" => Err(Failure::postpone_tenant(SECOND * 600)),
             "outage" => Err(Failure::unavailable("down")),
             _ => Ok(()),
         });
@@ -274,7 +275,7 @@ fn an_outage_shows_as_an_open_circuit() {
 }
 
 #[test]
-fn the_outage_of_a_tenant_is_not_one_of_the_consumer_and_no_tenant_is_a_label() {
+fn the_outage_of_a_tenant_is_not_one_of_the_consumer_and_only_that_tenant_is_a_label() {
     let (world, recorder) = (Virtual::new(), recorder());
     let log = log_of(&world, 1, &["outage", "postponed", "rejected", "ok", "ok", "ok"]);
     let builder = subscribe(&world, &log, "tenants")
@@ -299,9 +300,45 @@ fn the_outage_of_a_tenant_is_not_one_of_the_consumer_and_no_tenant_is_a_label() 
                 ("procession_partition_blocked", 0.0),
             ],
         );
-        assert!(!recorder.handle().render().contains("customer"), "a tenant is a label");
+        expect(
+            &recorder,
+            &[("procession_tenants_waiting tenant=customer-outage state=circuit_open", 1.0)],
+        );
+        assert_eq!(recorder.handle().render().matches("customer").count(), 1);
     });
     expect(&recorder, &[("procession_tenants", 0.0), ("procession_tenants_top_groups", 0.0)]);
+    expect(&recorder, &[("procession_tenants_waiting", 0.0)]);
+}
+
+#[test]
+fn the_stall_time_leaves_out_waiting_tenants_but_not_a_hung_key_behind_them() {
+    // The larger backlog is isolated.
+    for records in [1, 2_000] {
+        let (world, recorder) = (Virtual::new(), recorder());
+        let log = log_of(&world, 1, &["outage", "throttled", "paused"].repeat(records));
+        let builder = subscribe(&world, &log, "waiting")
+            .budget(Budget::new(1_000, 1 << 20))
+            .tenant("key", |key| Some(key.clone()))
+            .circuit_breaker(CircuitBreaker::default());
+        let _guard = set_default_local_recorder(&recorder);
+        run_during(&world, builder, async |handle| {
+            handle.pause_tenant("paused").unwrap();
+            world.sleep(SECOND * 91).await;
+            expect(
+                &recorder,
+                &[
+                    ("procession_partition_stall_time", 0.0),
+                    ("procession_partition_blocked", 0.0),
+                    ("procession_tenants_waiting tenant=outage state=circuit_open", 1.0),
+                    ("procession_tenants_waiting tenant=throttled state=postponed", 1.0),
+                    ("procession_tenants_waiting tenant=paused state=paused", 1.0),
+                ],
+            );
+            fill(log.clone(), [("hung".to_owned(), String::new())]).await;
+            world.sleep(SECOND * 70).await;
+            assert!(values(&recorder, "procession_partition_stall_time")[0] > 60.0);
+        });
+    }
 }
 
 #[test]

@@ -27,6 +27,8 @@ const ERROR_CHARS_MAX: usize = 4096;
 /// A postponed turn is sent as `Unavailable` with this text. A server that does not know postponing then retries it as
 /// after an outage, whereas an unknown kind would end the connection and all its leases.
 const POSTPONED: &str = "procession: the worker postponed the turn";
+/// The same for a postponed tenant.
+const TENANT_POSTPONED: &str = "procession: the worker postponed the tenant";
 /// A worker's name is truncated to this.
 pub(super) const NAME_CHARS_MAX: usize = 100;
 
@@ -92,7 +94,8 @@ impl Outcome {
         };
         let sources = std::iter::successors(failure.source(), |error| (*error).source());
         let error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
-        let error = if failure.is_postponed() { POSTPONED.to_owned() } else { error };
+        let postponed = if failure.postpones_tenant() { TENANT_POSTPONED } else { POSTPONED };
+        let error = if failure.is_postponed() { postponed.to_owned() } else { error };
         Self::Failed { kind, records_done: failure.records_done(), delay: failure.delay(), error }
     }
 
@@ -116,6 +119,9 @@ impl From<Outcome> for LeaseEnd {
                     FailureKind::Transient => Failure::transient(error),
                     FailureKind::Unavailable if error == POSTPONED => {
                         Failure::postpone(Duration::ZERO)
+                    }
+                    FailureKind::Unavailable if error == TENANT_POSTPONED => {
+                        Failure::postpone_tenant(Duration::ZERO)
                     }
                     FailureKind::Unavailable => Failure::unavailable(error),
                     FailureKind::Permanent => Failure::permanent(error),

@@ -131,6 +131,19 @@ fn released_messages_keep_their_encoding() {
 }
 
 #[test]
+fn a_postponed_tenant_is_told_from_a_postponed_turn() {
+    let delay = Duration::from_secs(7);
+    for (sent, is_tenant) in
+        [(Failure::postpone_tenant(delay), true), (Failure::postpone(delay), false)]
+    {
+        let outcome = round_trip(&Outcome::of(Err(sent)));
+        assert!(matches!(outcome, Outcome::Failed { kind: FailureKind::Unavailable, .. }));
+        let LeaseEnd::Returned(Err(failure)) = outcome.into() else { panic!("not a failure") };
+        assert_eq!((failure.postpones_tenant(), failure.delay()), (is_tenant, Some(delay)));
+    }
+}
+
+#[test]
 fn a_postponed_turn_uses_only_kinds_that_released_servers_know() {
     let delay = Duration::from_secs(7);
     let outcome = round_trip(&Outcome::of(Err(Failure::postpone(delay).after_first(2))));
