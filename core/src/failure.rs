@@ -229,6 +229,16 @@ impl Failure {
         self.error
     }
 
+    /// Like [`postpone`](Self::postpone), with a reason that the group's status shows.
+    pub(crate) fn postpone_for(reason: crate::Error, delay: Duration) -> Self {
+        Self { error: reason.into(), ..Self::postpone(delay) }
+    }
+
+    /// The reason from [`postpone_for`](Self::postpone_for).
+    pub(crate) fn postponed_for(&self) -> Option<String> {
+        self.error.downcast_ref::<crate::Error>().map(ToString::to_string)
+    }
+
     /// Sets the class of an error, keeping any delay and done count that it carries.
     pub(crate) fn as_class(class: Class, error: BoxError) -> Self {
         Self { class, ..Self::of(error, None) }

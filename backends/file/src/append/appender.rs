@@ -145,6 +145,12 @@ impl Appender {
         }
     }
 
+    /// Asks the writer to seal the segment `active`, so that retention can remove it.
+    pub(crate) fn roll(&self, active: u64) {
+        self.with_queue(|queue| queue.push_roll(active, || self.clock.wall()));
+        self.parker.unpark();
+    }
+
     /// Fails the resizes that the writer has not started, and later ones.
     fn stop_resizes(&self) {
         self.resizes.close();

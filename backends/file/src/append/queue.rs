@@ -280,6 +280,17 @@ impl AppendQueue {
         }
     }
 
+    /// Queues an empty write group that starts a new segment, unless `active` is no longer the segment that takes
+    /// records, or writes are waiting.
+    pub(crate) fn push_roll(&mut self, active: u64, now: impl FnOnce() -> Timestamp) {
+        if matches!(self.state, State::Open) && self.is_empty() && self.position.segment == active {
+            self.roll();
+            self.begin_section(None, None, now);
+            self.open.wants_sync = true;
+            self.seal();
+        }
+    }
+
     pub(crate) fn set_routes(&mut self, routes: Arc<Routes>) {
         let width = routes.meta().width().get() as usize;
         self.next.resize(width, 0);

@@ -160,7 +160,7 @@ impl Reader {
     }
 
     /// Reads, and retries if a segment was removed meanwhile. Each retry has one segment fewer.
-    fn read(&mut self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+    pub(crate) fn read(&mut self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         let mut copier = std::mem::take(&mut self.copier);
         copier.prepare(wants);
         let result = loop {

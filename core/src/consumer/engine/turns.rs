@@ -113,7 +113,8 @@ impl Engine {
             }
         }
         let offset = running.offset_of(running.records_done(&failure));
-        self.locked(|state| state.postponed(running, offset, later(now, delay)));
+        let reason = failure.postponed_for();
+        self.locked(|state| state.postponed(running, offset, later(now, delay), reason));
         running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
     }
 

@@ -1,6 +1,6 @@
 //! Tracks how long records have been failing, and how often their deliveries were dropped.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use crate::consumer::attempt::{Attempt, NextRetry, WARN_AFTER};
@@ -16,8 +16,8 @@ pub(super) struct Retries {
     running: HashMap<TurnId, RecordKey>,
     /// How many deliveries of a record in a row were dropped without a verdict.
     abandoned: HashMap<RecordKey, u32>,
-    /// The groups whose last turn was postponed.
-    postponed: HashSet<Scope>,
+    /// The groups whose last turn was postponed, with the reason if there is one.
+    postponed: HashMap<Scope, Option<String>>,
 }
 
 struct Failing {
@@ -104,12 +104,16 @@ impl Retries {
         }
     }
 
-    pub(super) fn postpone(&mut self, scope: Scope) {
-        self.postponed.insert(scope);
+    pub(super) fn postpone(&mut self, scope: Scope, reason: Option<String>) {
+        self.postponed.insert(scope, reason);
+    }
+
+    pub(super) fn postponed_for(&self, scope: &Scope) -> Option<&str> {
+        self.postponed.get(scope)?.as_deref()
     }
 
     pub(super) fn is_postponed(&self, scope: &Scope) -> bool {
-        self.postponed.contains(scope)
+        self.postponed.contains_key(scope)
     }
 
     /// A turn leaves the executor, so its group is not postponed.
@@ -137,7 +141,7 @@ impl Retries {
         self.failing.retain(|(of, _), _| *of != claim);
         self.abandoned.retain(|(of, _), _| *of != claim);
         self.running.retain(|_, (of, _)| *of != claim);
-        self.postponed.retain(|scope| scope.partition != claim.partition);
+        self.postponed.retain(|scope, _| scope.partition != claim.partition);
     }
 }
 

@@ -227,7 +227,9 @@ impl State {
                 age: time.map(|time| wall.since(time)),
                 record: None,
             });
-            status.last_error = self.holds.last_error(scope, explain.head).map(str::to_owned);
+            let error = self.holds.last_error(scope, explain.head);
+            status.last_error =
+                error.or_else(|| self.retries.postponed_for(scope)).map(str::to_owned);
             (status.attempts, status.records) = (explain.attempts, explain.records as u64);
             status.isolated = explain.cursor.is_some();
         }

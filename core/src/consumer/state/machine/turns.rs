@@ -349,13 +349,19 @@ impl State {
     }
 
     /// The handler has postponed the record at `offset`.
-    pub(crate) fn postponed(&mut self, running: &Running, offset: Offset, until: Instant) {
+    pub(crate) fn postponed(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        until: Instant,
+        reason: Option<String>,
+    ) {
         if self.assignment.owns(running.claim) {
             let key = running.group.as_ref().map(GroupKey::detached);
             let scope = Scope { partition: running.claim.partition, key };
             self.retries.restart_one((running.claim, offset), until);
             self.holds.remove_waiting(&scope);
-            self.retries.postpone(scope);
+            self.retries.postpone(scope, reason);
             if let Some(chains) = self.executor.chains_mut() {
                 chains.tenant_turn_postponed(running.id);
             }
