@@ -67,7 +67,8 @@ impl Backlog {
             part.records += records as usize;
             part.long_keys += usize::from(records > 1);
             part.has_healthy = !has_tenants || healthy.contains(&tenant);
-            part.is_paused = condition == Condition::TenantPaused;
+            part.is_paused =
+                matches!(condition, Condition::TenantPaused | Condition::TenantPostponed);
             part.is_down |= fails && case.has(Setting::Breaker);
         }
         parts.into_values().collect()

@@ -4,6 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+pub(super) const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+pub(super) const SHARED_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const TENANT_WAIT: Duration = Duration::from_secs(8);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Case {
     pub(super) seed: u64,
@@ -31,6 +35,8 @@ pub(super) enum OnFailure {
 pub(super) enum Setting {
     Tenants,
     Breaker,
+    /// The breaker gives up after [`GIVE_UP_AFTER`].
+    GiveUp,
     ParkWhenFull,
     /// The progress has the size limit of Kafka's commit metadata.
     KafkaLimit,
@@ -66,6 +72,10 @@ pub(super) enum Condition {
     TenantPaused,
     /// Its tenant may start one turn per second.
     Throttled,
+    /// Its tenant may start one turn per [`SHARED_INTERVAL`], in all members together.
+    SharedRate,
+    /// It makes its tenant wait for [`TENANT_WAIT`].
+    TenantPostponed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::case::{Case, Condition, KeySet, Layout, OnFailure, Setting, Step, TenantFunction};
+use super::case::{
+    Case, Condition, GIVE_UP_AFTER, KeySet, Layout, OnFailure, Setting, Step, TenantFunction,
+};
 use crate::scenario::pick;
 
 const DEFAULT_BUDGET: u64 = 100_000;
@@ -59,6 +61,23 @@ pub(super) fn stuck(seed: u64) -> Case {
         author.send_healthy();
     }
     author.finish()
+}
+
+/// As [`stuck`], but tenants are postponed or have shared rates, and outages end in the policy.
+pub(super) fn operated(seed: u64) -> Case {
+    let (mut case, mut random) = (stuck(seed), Rng::with_seed(seed ^ (54 << 32)));
+    let may_give_up = case.has(Setting::Breaker) && case.policy != OnFailure::Stop;
+    case.settings.extend(may_give_up.then_some(Setting::GiveUp));
+    let has_tenants = case.has(Setting::Tenants);
+    // The other sets share their tenants with healthy keys.
+    for set in case.sets.iter_mut().filter(|set| has_tenants && set.tenants.start > 0) {
+        let down = if may_give_up { Condition::Failing } else { set.condition };
+        set.condition =
+            pick(&mut random, &[down, Condition::SharedRate, Condition::TenantPostponed]);
+    }
+    let wait = Step::WaitMs(2 * GIVE_UP_AFTER.as_millis() as u64);
+    case.steps.extend([wait, Step::Send(vec![(0, 1)], Layout::Rounds), Step::Settle]);
+    case
 }
 
 /// A tenant is isolated. The log is resized and trimmed, and the member restarts with other tenant functions.

@@ -12,8 +12,11 @@ use procession::{
 use procession_memory::MemoryLog;
 use procession_sim::Machine;
 
-use super::case::{Case, Condition, OnFailure, Setting, TenantFunction};
+use super::case::{
+    Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting, TenantFunction,
+};
 use super::world::World;
+use crate::history::Fault;
 
 const SUBSCRIPTION: &str = "webhooks";
 /// About what fits into Kafka's commit metadata.
@@ -85,6 +88,7 @@ impl Member {
             let mut state = world.state();
             state.member += 1;
             state.waits.member_started();
+            state.pacing.member_started();
             (state.member, state.stuck.is_some())
         };
         let run = consumer.run(move |turn| Arc::clone(&owned).handle(number, turn));
@@ -118,6 +122,15 @@ impl Member {
                     let limits = if is_on { limits.turns_per_second(1) } else { limits };
                     handle.set_tenant_limits_of(tenant(), limits)?;
                 }
+                Condition::SharedRate => {
+                    let limits = TenantLimits::new();
+                    let limits = if is_on {
+                        limits.turns_per(1, SHARED_INTERVAL).shared(true)
+                    } else {
+                        limits
+                    };
+                    handle.set_tenant_limits_of(tenant(), limits)?;
+                }
                 _ => {}
             }
         }
@@ -141,13 +154,16 @@ fn configure(world: &Arc<World>, logs: &Logs) -> ConsumerBuilder {
         });
     for setting in &case.settings {
         builder = match setting {
+            Setting::Breaker if case.has(Setting::GiveUp) => {
+                builder.circuit_breaker(CircuitBreaker::default().give_up_after(GIVE_UP_AFTER))
+            }
             Setting::Breaker => builder.circuit_breaker(CircuitBreaker::default()),
             Setting::ParkWhenFull => builder.park_when_full(logs.parked.clone()),
             Setting::KafkaLimit => builder.progress_bytes_max(KAFKA_PROGRESS_BYTES),
             Setting::Overflow => builder.progress_overflow(logs.overflow.clone()),
             Setting::TurnTimeout => builder.turn_timeout(Duration::from_secs(2)),
             Setting::UnlimitedRetries => builder.retry(Retry::unlimited()),
-            Setting::Tenants | Setting::FileLog | Setting::Retention => builder,
+            Setting::Tenants | Setting::GiveUp | Setting::FileLog | Setting::Retention => builder,
         };
     }
     builder
@@ -182,6 +198,19 @@ fn note(world: &World, warning: &Warning) {
     if let Warning::CircuitOpened { tenant: Some(tenant), .. } = warning {
         let number = tenant.to_string()[1..].parse().expect("a letter and a number");
         state.waits.reported_down(number);
+    }
+    if let Warning::Failed { group: Some(group), error, .. } = warning
+        && error.contains("give_up_after")
+    {
+        let name = group.to_string();
+        let index: usize =
+            name.rsplit('/').next().and_then(|it| it.parse().ok()).expect("a number");
+        state.fired.insert("given up");
+        if !state.waits.give_up(index, world.keys[index].tenant, world.elapsed())
+            && state.stuck.is_some()
+        {
+            state.fault.get_or_insert_with(|| Fault::new("given up without an outage", name));
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod driver;
 mod known;
 mod ledger;
 mod member;
+mod pacing;
 mod shrink;
 mod waits;
 mod world;
@@ -26,6 +27,11 @@ use crate::{for_each_seed, seeds};
 fn healthy_records_start_while_others_are_stuck() {
     let features = ["kill", "isolation", "tenant isolation", "breaker", "tenant breaker"];
     check(16..34, draw::stuck, &features);
+}
+
+#[test]
+fn healthy_records_start_while_tenants_wait_share_rates_or_are_given_up() {
+    check(0..10, draw::operated, &["tenant wait", "shared rate", "given up"]);
 }
 
 #[test]

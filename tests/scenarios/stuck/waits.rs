@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::case::{Case, Condition, Key, Setting};
+use super::case::{Case, Condition, GIVE_UP_AFTER, Key, Setting};
 use super::ledger::Ledger;
 
 pub(super) const START_WITHIN: Duration = Duration::from_secs(30);
@@ -65,6 +65,9 @@ pub(super) struct Waits {
     /// When it last began a stuck key for the first time, and one whose failure a breaker counts.
     reached_at: Option<Duration>,
     probed_at: Option<Duration>,
+    succeeded_at: Duration,
+    /// The keys that have gone to the policy with the backlog of an outage.
+    given_up: Vec<bool>,
     excuses: BTreeSet<Excuse>,
     /// Whether the last tick excused every waiting record for a reason that does not pass.
     is_lasting: bool,
@@ -81,6 +84,7 @@ struct Tenant {
     hung_keys: usize,
     is_reported_down: bool,
     probed_at: Option<Duration>,
+    succeeded_at: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -102,6 +106,8 @@ impl Waits {
             tried: vec![false; keys.len()],
             reached_at: None,
             probed_at: None,
+            succeeded_at: Duration::ZERO,
+            given_up: vec![false; keys.len()],
             excuses: BTreeSet::new(),
             is_lasting: false,
             longest: Duration::ZERO,
@@ -136,6 +142,18 @@ impl Waits {
         }
     }
 
+    pub(super) fn succeeded(&mut self, tenant: usize, now: Duration) {
+        (self.tenants[tenant].succeeded_at, self.succeeded_at) = (now, now);
+    }
+
+    /// The key's records are no longer owed. Returns whether its own breaker has had an outage that allows this.
+    pub(super) fn give_up(&mut self, key: usize, tenant: usize, now: Duration) -> bool {
+        self.given_up[key] = true;
+        let has_tenants = self.case.has(Setting::Tenants);
+        let since = if has_tenants { self.tenants[tenant].succeeded_at } else { self.succeeded_at };
+        now >= since + GIVE_UP_AFTER && self.can_open_breaker(tenant, has_tenants)
+    }
+
     /// A warning has said that the tenant's breaker is open.
     pub(super) fn reported_down(&mut self, tenant: usize) {
         self.tenants[tenant].is_reported_down = true;
@@ -164,7 +182,10 @@ impl Waits {
         self.is_lasting = true;
         for index in 0..self.tenants.len() {
             let owed = &mut self.tenants[index].owed;
-            while owed.front().is_some_and(|it| ledger.has_started(it.key, it.number)) {
+            while owed
+                .front()
+                .is_some_and(|it| self.given_up[it.key] || ledger.has_started(it.key, it.number))
+            {
                 owed.pop_front();
             }
             let Some(&Owed { key, number, since }) = owed.front() else { continue };
@@ -252,7 +273,7 @@ impl Waits {
         let probe_gap = if shares_probes { SHARED_PROBE_GAP } else { PROBE_GAP };
         if facts.exceeds_limits && (facts.health_reports || self.tenants[tenant].is_reported_down) {
             Some(Excuse::LimitReported)
-        } else if within(probed_at, probe_gap) && self.can_open_breaker(tenant, facts) {
+        } else if within(probed_at, probe_gap) && self.can_open_breaker(tenant, facts.has_tenants) {
             Some(Excuse::BreakerSearches)
         } else {
             (facts.exceeds_limits && within(self.reached_at, RETRY_GAP))
@@ -261,7 +282,7 @@ impl Waits {
     }
 
     /// Whether keys that share a breaker with this tenant fail in a way that it counts.
-    fn can_open_breaker(&self, tenant: usize, facts: Facts) -> bool {
+    fn can_open_breaker(&self, tenant: usize, has_tenants: bool) -> bool {
         let mut sets = self.case.sets.iter();
         sets.any(|set| {
             let counts = match set.condition {
@@ -269,7 +290,7 @@ impl Waits {
                 Condition::Hung => self.case.has(Setting::TurnTimeout),
                 _ => false,
             };
-            counts && (!facts.has_tenants || set.tenants.contains(&tenant))
+            counts && (!has_tenants || set.tenants.contains(&tenant))
         })
     }
 }

@@ -10,8 +10,9 @@ use futures::channel::oneshot;
 use futures::future::Shared;
 use procession::{Failure, Record, Runtime, Turn};
 
-use super::case::{Case, Condition, Key};
+use super::case::{Case, Condition, Key, TENANT_WAIT};
 use super::ledger::Ledger;
+use super::pacing::Pacing;
 use super::waits::Waits;
 use crate::history::Fault;
 
@@ -27,6 +28,7 @@ pub(super) struct World {
 pub(super) struct State {
     pub(super) ledger: Ledger,
     pub(super) waits: Waits,
+    pub(super) pacing: Pacing,
     /// The first broken rule.
     pub(super) fault: Option<Fault>,
     /// The number of the current member. Earlier ones neither start nor finish a turn, as if their process were gone.
@@ -43,6 +45,7 @@ impl World {
         let state = Mutex::new(State {
             ledger: Ledger::new(keys.len()),
             waits: Waits::new(case, &keys),
+            pacing: Pacing::default(),
             fault: None,
             member: 0,
             fired: BTreeSet::new(),
@@ -93,6 +96,14 @@ impl World {
                 let delay = Duration::from_millis(1_000 + 10 * self.case.stuck_keys() as u64);
                 return Err(Failure::postpone(delay));
             }
+            Condition::TenantPostponed => {
+                let mut state = self.state();
+                if state.member == member {
+                    state.fired.insert("tenant wait");
+                    state.pacing.postpone(self.keys[index].tenant, self.elapsed());
+                }
+                return Err(Failure::postpone_tenant(TENANT_WAIT));
+            }
             _ => {}
         }
         if self.state().member != member {
@@ -111,7 +122,16 @@ impl World {
         if let Err(fault) = state.ledger.begin(index, number) {
             state.fault.get_or_insert(fault);
         }
+        if state.pacing.is_postponed(key.tenant, now) {
+            state.fault.get_or_insert_with(|| Fault::new("ran while postponed", key.name(index)));
+        }
         match condition {
+            Condition::SharedRate => {
+                state.fired.insert("shared rate");
+                if !state.pacing.take_shared(key.tenant, now) {
+                    state.fault.get_or_insert_with(|| Fault::new("rate exceeded", key.name(index)));
+                }
+            }
             Condition::Healthy | Condition::Throttled => {}
             Condition::Paused | Condition::TenantPaused => {
                 state.fault.get_or_insert_with(|| Fault::new("ran while paused", key.name(index)));
@@ -136,6 +156,9 @@ impl Drop for OpenTurn<'_> {
         let mut state = self.world.state();
         if state.member == self.member {
             state.ledger.end(self.index, self.has_succeeded);
+            if self.has_succeeded {
+                state.waits.succeeded(self.world.keys[self.index].tenant, self.world.elapsed());
+            }
             if self.condition == Condition::Hung {
                 state.waits.hang_ended(self.world.keys[self.index].tenant);
             }
