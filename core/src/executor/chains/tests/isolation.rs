@@ -305,7 +305,7 @@ impl World {
             {
                 assert!(self.parts.iter().all(|part| part.committed.marks.is_empty()));
                 assert_eq!((self.chains.load().held, self.chains.load().groups), (Budget::ZERO, 0));
-                assert_eq!(self.chains.tenant_overview(1).0, []);
+                assert_eq!(self.chains.tenant_overview(1, self.now).0, []);
                 return;
             }
         }
