@@ -1,6 +1,6 @@
 //! The operator API: lists, redrives and discards dead letters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,15 +8,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::control::{ControlRecord, Target};
+use super::expiry::is_release;
 use super::index::PartitionIndex;
 use super::letter::Letter;
 use super::renames::Renames;
-use super::scan::{append_one, end_of, for_each};
+use super::scan::{append_all, append_one, end_of, for_each};
 use super::selector::{Listed, Whose};
+use super::tenants::{StoredTenant, Tenancy, TenantFunctions};
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::{GroupKey, LetterKind, Offset, Partition};
+use crate::types::{GroupKey, LetterKind, Offset, Partition, Stored, TenantRule, UNKEYED_GROUP};
 use crate::{Error, ErrorKind};
+
+/// How often a partition is read if retention removes records meanwhile.
+const READS_MAX: u32 = 4;
 
 /// Inspects and manages a dead-letter or park log: the records that failed, and those held behind
 /// them.
@@ -63,6 +68,23 @@ use crate::{Error, ErrorKind};
 pub struct Letters {
     log: Arc<dyn Log>,
     renames: Renames,
+    /// Set if it comes from a consumer.
+    subscription: Option<Subscription>,
+    /// Set by [`Self::of_tenant`].
+    tenant: Option<GroupKey>,
+}
+
+#[derive(Clone)]
+struct Subscription {
+    name: Arc<str>,
+    tenants: Option<TenantRule>,
+}
+
+/// The state of the source partitions that are stored in one partition of the log.
+#[derive(Default)]
+struct Indexes {
+    by_origin: BTreeMap<Key, PartitionIndex>,
+    functions: TenantFunctions,
 }
 
 /// A group with unfinished letters, as returned by [`Letters::list`].
@@ -83,6 +105,9 @@ pub struct GroupLetters {
     pub head: Letter,
     /// Whether a redrive was requested and has not completed yet.
     pub ordered: bool,
+    /// Its tenant, if it has one that is known. For the CLI and the admin page; not a public API.
+    #[doc(hidden)]
+    pub tenant: Option<GroupKey>,
     /// The offset of its last letter in the dead-letter log.
     last: Offset,
 }
@@ -123,7 +148,41 @@ impl Letters {
     /// Creates a handle for this dead-letter or park log. Performs no I/O.
     pub fn new(log: impl Log + 'static) -> Self {
         let renames = Renames::default();
-        Self { log: renames.apply_to(Arc::new(log)), renames }
+        Self { log: renames.apply_to(Arc::new(log)), renames, subscription: None, tenant: None }
+    }
+
+    /// Creates a handle that has the tenant function of a consumer.
+    pub(crate) fn of_consumer(
+        log: Arc<dyn Log>,
+        name: &Arc<str>,
+        tenants: Option<&TenantRule>,
+    ) -> Self {
+        let subscription = Subscription { name: Arc::clone(name), tenants: tenants.cloned() };
+        Self { subscription: Some(subscription), ..Self::new(log) }
+    }
+
+    /// A view in which lists, keys and commands for all groups cover only this
+    /// [tenant](crate::ConsumerBuilder::tenant). Performs no I/O.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(letters: Letters) -> Result<(), Error> {
+    /// let redriven = letters.of_tenant("acme").redrive_all().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A handle from [`Handle::letters`](crate::Handle::letters) asks that consumer's tenant function, and covers
+    /// only its subscription. Any other uses the tenant that is stored with each letter, in every subscription.
+    ///
+    /// # Errors
+    /// The view's methods write nothing and fail with:
+    /// - [`NotFound`](ErrorKind::NotFound) for a command, if the tenant has no letters. Lists are empty.
+    /// - [`Mismatch`](ErrorKind::Mismatch) if the tenant of any group with letters is unknown, because an older
+    ///   release wrote them or owns their partition, or the tenant function has another name now.
+    /// - [`Config`](ErrorKind::Config) if the handle comes from a consumer without tenants.
+    #[must_use]
+    pub fn of_tenant(&self, tenant: impl Into<GroupKey>) -> Self {
+        Self { tenant: Some(tenant.into()), ..self.clone() }
     }
 
     /// Lists the groups with unfinished letters, sorted by origin and then by position.
@@ -133,33 +192,83 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
-        let mut waiting = Vec::new();
+        let (mut groups, mut functions) = (Vec::new(), TenantFunctions::default());
         for (partition, end) in self.ends().await? {
-            let (indexes, span) = self.indexes(partition, end).await?;
+            let indexes = self.indexes(partition, end).await?;
             let mut heads = BTreeMap::new();
-            self.letters(partition, span, &indexes, |at, letter| {
-                let Some(index) = indexes.get(&letter.origin) else { return };
-                let group = letter.stored.key().cloned();
+            self.letters(partition, end, &indexes, |stored, letter, index| {
+                let (at, group) = (stored.offset, letter.stored.key().cloned());
                 let Some(state) = index.group(&group) else { return };
-                let head = heads.entry((Arc::clone(&letter.origin), group));
-                head.or_insert_with(|| {
-                    (at, *state, index.is_requested(at, &letter), with_updates(index, at, letter))
+                let head = heads.entry((Arc::clone(&letter.origin), group.clone()));
+                let (_, tenant) = head.or_insert_with(|| {
+                    let entry = GroupLetters {
+                        origin: Arc::clone(&letter.origin),
+                        group,
+                        kind: state.kind(),
+                        letters: state.letters,
+                        first: (partition, at),
+                        ordered: index.is_requested(at, &letter),
+                        tenant: None,
+                        last: state.last,
+                        head: with_updates(index, at, letter),
+                    };
+                    (entry, None)
                 });
+                *tenant = StoredTenant::read(stored);
             })
             .await?;
-            waiting.extend(heads.into_values().map(|(at, state, ordered, head)| GroupLetters {
-                origin: Arc::clone(&head.origin),
-                group: head.stored.key().cloned(),
-                kind: state.kind(),
-                letters: state.letters,
-                first: (partition, at),
-                ordered,
-                last: state.last,
-                head,
-            }));
+            groups.extend(heads.into_values());
+            functions.extend(indexes.functions);
         }
-        waiting.sort_by(|a, b| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
-        Ok(waiting)
+        groups.sort_by(|(a, _), (b, _)| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
+        functions.settle();
+        self.select_tenant(groups, &functions)
+    }
+
+    /// Sets the tenant of each group, and keeps the groups of this view.
+    fn select_tenant(
+        &self,
+        groups: Vec<(GroupLetters, Option<StoredTenant>)>,
+        functions: &TenantFunctions,
+    ) -> Result<Vec<GroupLetters>, Error> {
+        if self.tenant.is_some()
+            && self.subscription.as_ref().is_some_and(|it| it.tenants.is_none())
+        {
+            return Err(self
+                .error(ErrorKind::Config)
+                .with_hint("this consumer has no tenants; set `tenant`"));
+        }
+        let mut selected = Vec::new();
+        for (mut entry, stored) in groups {
+            let tenancy = match &self.subscription {
+                Some(Subscription { name, tenants: Some(rule) })
+                    if *name == entry.origin.subscription =>
+                {
+                    rule.tenant_of(entry.group.as_ref()).map_or(Tenancy::Unknown, Tenancy::Of)
+                }
+                Some(_) => Tenancy::None,
+                None => functions.tenancy(&entry.origin, stored),
+            };
+            match tenancy {
+                Tenancy::Of(tenant) => entry.tenant = Some(tenant),
+                Tenancy::Unknown if self.tenant.is_some() => return Err(self.unknown_tenant(entry)),
+                Tenancy::Unknown | Tenancy::None => {}
+            }
+            if self.tenant.is_none() || self.tenant == entry.tenant {
+                selected.push(entry);
+            }
+        }
+        Ok(selected)
+    }
+
+    fn unknown_tenant(&self, GroupLetters { origin, group, .. }: GroupLetters) -> Error {
+        let error = self.error(ErrorKind::Mismatch).with_hint(format!(
+            "the tenant of a key of subscription \"{}\" is unknown, because an older release or another tenant \
+             function is involved; nothing was changed; select by key, or use the running consumer: its admin \
+             page, `procession admin` or `Handle::letters`",
+            origin.subscription
+        ));
+        group.into_iter().fold(error, Error::in_group)
     }
 
     /// Returns a group's unfinished letters in order, with [superseded](Self::supersede) payloads
@@ -188,15 +297,23 @@ impl Letters {
         };
         let mut found = Vec::new();
         for (partition, end) in self.ends().await? {
-            let (indexes, span) = self.indexes(partition, end).await?;
-            self.letters(partition, span, &indexes, |at, letter| {
-                if !is_selected(&letter) {
-                    return;
+            let indexes = self.indexes(partition, end).await?;
+            self.letters(partition, end, &indexes, |stored, letter, index| {
+                if is_selected(&letter) {
+                    found.push((
+                        (partition, stored.offset),
+                        with_updates(index, stored.offset, letter),
+                    ));
                 }
-                let Some(index) = indexes.get(&letter.origin) else { return };
-                found.push(((partition, at), with_updates(index, at, letter)));
             })
             .await?;
+        }
+        if self.tenant.is_some() {
+            let groups: BTreeSet<_> =
+                self.list().await?.into_iter().map(|it| (it.origin, it.group)).collect();
+            found.retain(|(_, it)| {
+                groups.contains(&(Arc::clone(&it.origin), it.stored.key().cloned()))
+            });
         }
         Ok(found)
     }
@@ -217,6 +334,56 @@ impl Letters {
         self.command(whose.into(), ControlRecord::Redrive).await
     }
 
+    /// Requests a [redrive](Self::redrive) of only the newest letter of a held key, and returns the number of older
+    /// ones, which are [skipped](Self::skip). Use it with [`keep_newest`](crate::ConsumerBuilder::keep_newest), when
+    /// the record that failed is outdated.
+    ///
+    /// Records that are parked after the call run after that letter. A key selects the newest letter in each
+    /// subscription and source log. An entry of [`list`](Self::list) selects it in its own, which covers all
+    /// partitions after a resize.
+    ///
+    /// # Errors
+    /// As [`redrive`](Self::redrive). Fails with [`Unsupported`](ErrorKind::Unsupported), and writes nothing, for
+    /// records without a key, and for a key that is not held: its newer records may have run.
+    pub async fn redrive_newest(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
+        let Whose { group, entry } = whose.into();
+        let refused = |hint| self.error(ErrorKind::Unsupported).with_hint(hint);
+        let Some(key) = group.clone().filter(|key| *key != UNKEYED_GROUP) else {
+            return Err(refused("records without a key do not replace each other"));
+        };
+        let same_source = |a: &Key, b: &Key| (&a.subscription, a.log) == (&b.subscription, b.log);
+        let mut entries = self.list().await?;
+        entries.retain(|it| {
+            it.group == group && entry.as_ref().is_none_or(|of| same_source(&of.origin, &it.origin))
+        });
+        if entries.is_empty() {
+            return Err(self.not_found(group));
+        }
+        if entries.iter().any(|it| !it.kind.holds()) {
+            let hint = "the key is not held, so newer records may have run; redrive or discard its letters";
+            return Err(refused(hint).in_group(key));
+        }
+        let mut letters = self.show(key).await?;
+        letters.retain(|((_, at), letter)| {
+            !letter.skipped && entries.iter().any(|it| it.origin == letter.origin && *at <= it.last)
+        });
+        letters.sort_by_key(|(_, Letter { origin, stored, .. })| {
+            (Arc::clone(&origin.subscription), origin.log, stored.routing, stored.offset)
+        });
+        // Not a discard below the newest letter: older releases ignore that bound, and would drop it too.
+        let outdated =
+            letters.windows(2).filter(|pair| same_source(&pair[0].1.origin, &pair[1].1.origin));
+        let skips: Vec<_> = outdated
+            .map(|pair| {
+                let ((partition, at), letter) = &pair[0];
+                (*partition, ControlRecord::Skip { letter: *at }.write(&letter.origin))
+            })
+            .collect();
+        let skipped = skips.len() as u64;
+        append_all(&*self.log, skips).await?;
+        self.command_each(&entries, ControlRecord::Redrive).await.map(|_| skipped)
+    }
+
     /// Requests a [redrive](Self::redrive) of every group, and returns the number of letters, which
     /// may be 0.
     ///
@@ -227,7 +394,7 @@ impl Letters {
     }
 
     /// Discards a group's letters without running them, and returns their number. Its newer records
-    /// run again.
+    /// run again. The payloads stay in the log until its retention removes them.
     ///
     /// Given an entry of [`list`](Self::list), this discards only the letters that were listed.
     ///
@@ -298,9 +465,17 @@ impl Letters {
             let control = control(Target::Group(group), None).write(&origin);
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
+        if self.tenant.is_some() {
+            let mut entries = self.list().await?;
+            entries.retain(|entry| entry.group == group);
+            if entries.is_empty() {
+                return Err(self.not_found(group));
+            }
+            return self.command_each(&entries, control).await;
+        }
         let mut letters = 0;
         for (partition, end) in self.ends().await? {
-            for (key, index) in self.indexes(partition, end).await?.0 {
+            for (key, index) in self.indexes(partition, end).await?.by_origin {
                 let Some(state) = index.group(&group) else { continue };
                 letters += state.letters;
                 let control = control(Target::Group(group.clone()), Some(end));
@@ -308,25 +483,43 @@ impl Letters {
             }
         }
         if letters == 0 {
-            let error = self.error(ErrorKind::NotFound).with_hint(
-                "the key has no unfinished dead letters; list the log to see which keys do",
-            );
-            return Err(match group {
-                Some(group) => error.in_group(group),
-                None => error,
-            });
+            return Err(self.not_found(group));
         }
         Ok(letters)
+    }
+
+    /// Writes a command for the listed letters of each group. Every release reads those, unlike one for a tenant.
+    async fn command_each(
+        &self,
+        entries: &[GroupLetters],
+        control: impl Fn(Target, Option<Offset>) -> ControlRecord,
+    ) -> Result<u64, Error> {
+        let records = entries.iter().map(|entry| {
+            let control = control(Target::Group(entry.group.clone()), Some(entry.last.after()));
+            (entry.first.0, control.write(&entry.origin))
+        });
+        let records = records.collect();
+        append_all(&*self.log, records).await?;
+        Ok(entries.iter().map(|entry| entry.letters).sum())
     }
 
     async fn command_all(
         &self,
         control: fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
+        if let Some(tenant) = &self.tenant {
+            let entries = self.list().await?;
+            if entries.is_empty() {
+                let hint =
+                    format!("tenant \"{tenant}\" has no unfinished dead letters; check its name");
+                return Err(self.error(ErrorKind::NotFound).with_hint(hint));
+            }
+            return self.command_each(&entries, control).await;
+        }
         let mut letters = 0;
         for (partition, end) in self.ends().await? {
             let control = control(Target::All, Some(end));
-            for (key, index) in self.indexes(partition, end).await?.0 {
+            for (key, index) in self.indexes(partition, end).await?.by_origin {
                 let here: u64 = index.groups().map(|(_, state)| state.letters).sum();
                 if here > 0 {
                     append_one(&*self.log, partition, control.write(&key)).await?;
@@ -344,10 +537,10 @@ impl Letters {
     ) -> Result<(), Error> {
         let (partition, at) = place;
         let end = end_of(&*self.log, partition, Position::End).await?;
-        let (indexes, span) = self.indexes(partition, end).await?;
+        let indexes = self.indexes(partition, end).await?;
         let mut origin = None;
-        self.letters(partition, span, &indexes, |found, letter| {
-            if found == at {
+        self.letters(partition, end, &indexes, |stored, letter, _| {
+            if stored.offset == at {
                 origin = Some(letter.origin);
             }
         })
@@ -368,19 +561,25 @@ impl Letters {
         Ok((0..).map(Partition::new).zip(self.log.ends(Position::End).await?).collect())
     }
 
-    /// Builds the index of every source partition that is stored in `partition`, below `to`. Also
-    /// returns the offsets that it has read.
-    async fn indexes(
-        &self,
-        partition: Partition,
-        to: Offset,
-    ) -> Result<(BTreeMap<Key, PartitionIndex>, Range<Offset>), Error> {
-        let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        let mut indexes = self.control_records(partition, from..to).await?;
-        if indexes.keys().any(|key| self.renames.is_former(key.log)) {
-            // The records before the first claim under a new identity were read under the former one.
-            indexes = self.control_records(partition, from..to).await?;
+    /// Builds the index of every source partition that is stored in `partition`, below `to`.
+    async fn indexes(&self, partition: Partition, to: Offset) -> Result<Indexes, Error> {
+        for _ in 1..READS_MAX {
+            match self.read_indexes(partition, to).await {
+                Err(error) if error.kind() == ErrorKind::Trimmed => {}
+                result => return result,
+            }
         }
+        self.read_indexes(partition, to).await
+    }
+
+    async fn read_indexes(&self, partition: Partition, to: Offset) -> Result<Indexes, Error> {
+        let from = end_of(&*self.log, partition, Position::Earliest).await?;
+        let mut all = self.control_records(partition, from..to).await?;
+        if all.by_origin.keys().any(|key| self.renames.is_former(key.log)) {
+            // The records before the first claim under a new identity were read under the former one.
+            all = self.control_records(partition, from..to).await?;
+        }
+        let indexes = &mut all.by_origin;
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
                 let index = indexes.entry((*letter.origin).clone()).or_insert_with_key(new_index);
@@ -401,7 +600,7 @@ impl Letters {
             })
             .await?;
         }
-        Ok((indexes, from..to))
+        Ok(all)
     }
 
     /// The indexes that the control records in a span of `partition` add up to.
@@ -409,12 +608,23 @@ impl Letters {
         &self,
         partition: Partition,
         Range { start: from, end: to }: Range<Offset>,
-    ) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
-        let mut indexes = BTreeMap::new();
+    ) -> Result<Indexes, Error> {
+        let mut indexes = Indexes::default();
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some((key, control)) = ControlRecord::read(&stored) {
                 self.renames.note_control(&stored, key.log);
-                indexes.entry(key).or_insert_with_key(new_index).apply(stored.offset, control);
+                let index = indexes.by_origin.entry(key).or_insert_with_key(new_index);
+                match control {
+                    ControlRecord::Claimed { epoch } => {
+                        indexes.functions.note(&index.key, epoch, &stored)
+                    }
+                    ControlRecord::Snapshot { from, epoch } if is_release(&stored) => {
+                        indexes.functions.note(&index.key, epoch, &stored);
+                        index.release(from, epoch);
+                    }
+                    _ => {}
+                }
+                index.apply(stored.offset, control);
             }
         })
         .await?;
@@ -425,18 +635,26 @@ impl Letters {
     async fn letters(
         &self,
         partition: Partition,
-        Range { start: from, end: to }: Range<Offset>,
-        indexes: &BTreeMap<Key, PartitionIndex>,
-        mut seen: impl FnMut(Offset, Letter),
+        to: Offset,
+        Indexes { by_origin, .. }: &Indexes,
+        mut seen: impl FnMut(&Stored, Letter, &PartitionIndex),
     ) -> Result<(), Error> {
+        // Retention may remove what precedes the first of them.
+        let from = by_origin.values().fold(to, |from, index| index.start(from).0);
         for_each(&*self.log, partition, from, to, |stored| {
             let Some(letter) = Letter::read(&stored) else { return };
-            let waits = |index: &PartitionIndex| index.waits(stored.offset, &letter);
-            if indexes.get(&letter.origin).is_some_and(waits) {
-                seen(stored.offset, letter);
+            if let Some(index) =
+                by_origin.get(&letter.origin).filter(|it| it.waits(stored.offset, &letter))
+            {
+                seen(&stored, letter, index);
             }
         })
         .await
+    }
+
+    fn not_found(&self, group: Option<GroupKey>) -> Error {
+        let hint = "the key has no unfinished dead letters; list the log to see which keys do";
+        group.into_iter().fold(self.error(ErrorKind::NotFound).with_hint(hint), Error::in_group)
     }
 
     fn error(&self, kind: ErrorKind) -> Error {

@@ -189,6 +189,15 @@ impl PartitionIndex {
         }
     }
 
+    /// Applies a release, for a reader that starts below `from`. Retention may have removed the claims that void
+    /// letters there.
+    pub(super) fn release(&mut self, from: Offset, epoch: Epoch) {
+        self.claims.prepend(from, epoch);
+        if from > Offset::ZERO {
+            self.finished.add(Offset::ZERO, from);
+        }
+    }
+
     /// The highest epoch that has claimed the partition.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.claims.last().map(|(_, epoch)| epoch)

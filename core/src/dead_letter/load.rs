@@ -8,11 +8,13 @@ use futures::FutureExt;
 
 use super::batcher::Batcher;
 use super::control::ControlRecord;
+use super::expiry::release;
 use super::index::{Group, PartitionIndex};
 use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use super::summary::{Epochs, Summary};
+use super::tenants::with_tenant_function;
 use crate::log::{Log, Position};
 use crate::store::Key;
 use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Record, Stored};
@@ -209,6 +211,8 @@ pub(crate) struct LoadRequest {
     pub(crate) has_extractor: bool,
     /// Asks for [`LoadedIndex::summary`].
     pub(crate) summarizes: bool,
+    /// Asks for a release in front of that summary. The progress must be committed.
+    pub(crate) releases: bool,
 }
 
 impl LoadRequest {
@@ -228,6 +232,7 @@ impl LoadRequest {
             is_foreign: Arc::new(|_| false),
             has_extractor: false,
             summarizes: false,
+            releases: false,
         }
     }
 }
@@ -595,10 +600,15 @@ impl Loading {
         let (span, loss) = (self.span(), self.loss());
         let scanned = span.end.get().saturating_sub(span.start.get());
         let long_scan = scanned > SHORT_SCAN_MAX && self.summary().is_none();
-        let is_wanted = self.request.summarizes
-            && scanned.max(self.backlog)
-                > SHORT_SCAN_MAX.max(self.index.entries() / ENTRIES_PER_OFFSET)
-            && !self.checks_keys();
+        let is_worthwhile = match self.request.releases {
+            // A release hides the last summary.
+            true => self.index.counts().0 > SHORT_SCAN_MAX,
+            false => {
+                scanned.max(self.backlog)
+                    > SHORT_SCAN_MAX.max(self.index.entries() / ENTRIES_PER_OFFSET)
+            }
+        };
+        let is_wanted = self.request.summarizes && is_worthwhile && !self.checks_keys();
         let Self { request, mut index, epochs, mut foreign, backlog, retired, .. } = self;
         foreign.retain(|at| !index.is_finished(*at));
         let is_ahead = epochs.finished.is_some_and(|epoch| request.reconciler.precedes(epoch));
@@ -607,6 +617,8 @@ impl Loading {
             retired.into_iter().find(|at| index.epoch_at(*at).is_some_and(is_uncommitted));
         // A restored store has issued the epoch twice.
         let epoch_reused = epochs.letter == Some(request.epoch);
+        let unneeded = request.reconciler.needs_nothing_below(span.end);
+        let tenants = request.reconciler.tenants().cloned();
         let mut uncovered = request.reconciler.finish();
         // A finished copy later in the log also finishes the earlier one.
         uncovered.iter_mut().for_each(|letter| letter.waits = !index.is_finished(letter.at));
@@ -618,10 +630,19 @@ impl Loading {
             && uncommitted_replay.is_none()
             && request.control_records.is_empty();
         let summary = (is_wanted && is_settled).then(|| index.summarize(span.end)).flatten();
-        let summary = summary.map_or_else(Vec::new, |it| {
+        let mut summary = summary.map_or_else(Vec::new, |it| {
             let start = index.start(span.end);
             Summary { epochs, index: it }.write(&request.key, start, span.end, record_bytes_max)
         });
+        if let Some(below) = unneeded
+            && request.releases
+            && loss.is_none()
+            && uncommitted_replay.is_none()
+        {
+            let below = uncovered.iter().map(|letter| letter.at).fold(below, Offset::min);
+            let record = release(&request.key, index.start(below));
+            summary.insert(0, with_tenant_function(record, tenants.as_ref()));
+        }
         index.settle();
         LoadedIndex {
             index,

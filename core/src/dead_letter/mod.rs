@@ -12,12 +12,15 @@
 //! - `reconcile`: detects progress resets and deleted letters.
 //! - `renames`: follows a source log that gets another identity.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
+//! - `tenants`: the tenant that is stored with each letter.
+//! - `expiry`: what retention may remove.
 //! - `admin`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
 mod batcher;
 mod control;
 mod encoding;
+mod expiry;
 #[cfg(test)]
 mod fuzz;
 mod index;
@@ -29,6 +32,7 @@ mod replay;
 mod scan;
 mod selector;
 mod summary;
+mod tenants;
 
 pub use admin::{GroupLetters, Letters, Placed};
 pub use letter::{LETTER_HEADER, Letter};
@@ -37,6 +41,7 @@ pub use selector::Whose;
 pub(crate) use control::ControlRecord;
 #[cfg(test)]
 pub(crate) use control::Target as CommandTarget;
+pub(crate) use expiry::{LETTERS_SUBSCRIPTION, Needed, retention_store};
 pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, finished_records};
 pub(crate) use letter::Cause;
 pub(crate) use load::{
@@ -47,3 +52,4 @@ pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use renames::Renames;
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};
+pub(crate) use tenants::{with_tenant, with_tenant_function};

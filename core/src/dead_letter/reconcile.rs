@@ -189,6 +189,14 @@ impl Reconciler {
         self.checkpoint.is_some_and(|it| it.abandons_replay(self.progress.next, self.progress.next))
     }
 
+    /// The offset, at most `end`, below which the progress refers to no record of the log. `None` if it does not say,
+    /// or if retired letters may have to be restored.
+    pub(super) fn needs_nothing_below(&self, end: Offset) -> Option<Offset> {
+        let checkpoint =
+            self.checkpoint.filter(|it| it.unfinished_replay(self.progress.next).is_none());
+        Some(checkpoint?.oldest.any.map_or(end, |oldest| oldest.min(end)))
+    }
+
     /// The partition of the dead-letter log, if the progress records it.
     pub(crate) fn partition(&self) -> Option<Partition> {
         self.checkpoint.map(|checkpoint| checkpoint.partition)

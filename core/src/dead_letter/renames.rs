@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use super::letter::{LETTER_HEADER, log_of, text_of};
 use crate::Error;
 use crate::log::{Appending, Batch, Chunk, CleanupPolicy, Log, LogInfo, Position, Version, Want};
+use crate::store::OffsetStore;
 use crate::sync::{Mutex, lock};
 use crate::types::{Budget, Headers, LogUuid, Offset, Partition, Record, Stored};
 
@@ -103,6 +104,10 @@ impl Log for Renamed {
 
     fn cleanup_policy(&self) -> CleanupPolicy {
         self.log.cleanup_policy()
+    }
+
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        self.log.own_store()
     }
 
     fn uncommitted(&self) -> Option<Arc<dyn Log>> {

@@ -11,6 +11,7 @@ use super::letter::{Cause, Letter};
 use super::load::{LoadRequest, retry_if_trimmed};
 use super::reconcile::Uncovered;
 use super::scan::{end_of, for_each, read_next};
+use super::tenants::with_tenant;
 use crate::Error;
 use crate::log::{Batch, Log, Outcome, Position};
 use crate::types::{Epoch, GroupKey, Offset, Progress, Replay, Stored};
@@ -161,7 +162,7 @@ pub(crate) async fn restore_skipped(
 /// Copies the letters at these offsets to the end of their log, and returns their number.
 async fn write_again(
     log: &dyn Log,
-    LoadRequest { key, epoch, partition, is_foreign, .. }: &LoadRequest,
+    LoadRequest { key, epoch, partition, is_foreign, reconciler, .. }: &LoadRequest,
     offsets: &BTreeSet<Offset>,
 ) -> Result<u64, Error> {
     let Some((first, last)) = offsets.first().zip(offsets.last()) else { return Ok(0) };
@@ -175,6 +176,7 @@ async fn write_again(
             let cause =
                 class.map(|class| Cause { class, attempts, error: error.unwrap_or_default() });
             let record = Letter::write(kind, key, *epoch, at, &stored, cause.as_ref(), behind);
+            let record = with_tenant(record, reconciler.tenants());
             records.push((*partition, Letter::with_extractor(record, ordering_key.as_deref())));
             behind = Some(stored.offset);
         }

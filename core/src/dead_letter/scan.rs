@@ -11,6 +11,8 @@ use crate::{Error, ErrorKind};
 
 /// The budget of one read. A scan holds two at a time.
 const READ_MAX: Budget = Budget::new(4096, 2 << 20);
+/// The most records of one append.
+const APPEND_RECORDS_MAX: usize = 1024;
 /// Up to this many partitions are queried one by one, so that an unavailable partition delays no other.
 const SINGLE_QUERIES_MAX: usize = 8;
 
@@ -117,6 +119,22 @@ pub(crate) async fn append_one(
         None => Err(failed(log, ErrorKind::Unknown, "append to")
             .with_hint("the backend returned no outcome, so the record may have been stored")),
     }
+}
+
+/// Writes records in order, and waits until all are durable. After an error, any of them may be stored.
+pub(super) async fn append_all(
+    log: &dyn Log,
+    records: Vec<(Partition, Record)>,
+) -> Result<(), Error> {
+    for batch in records.chunks(APPEND_RECORDS_MAX) {
+        for outcome in log.append(Batch::many(batch.iter().cloned())).await {
+            match outcome {
+                Outcome::Stored(_) => {}
+                Outcome::Refused(_, error) | Outcome::Unknown(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
 }
 
 fn failed(log: &dyn Log, kind: ErrorKind, action: &str) -> Error {

@@ -14,6 +14,13 @@ impl ClaimHistory {
         }
     }
 
+    /// Adds a claim that precedes all known ones.
+    pub(super) fn prepend(&mut self, at: Offset, epoch: Epoch) {
+        if self.0.first().is_none_or(|first| at <= first.0 && epoch < first.1) {
+            self.0.insert(0, (at, epoch));
+        }
+    }
+
     pub(super) fn last(&self) -> Option<(Offset, Epoch)> {
         self.0.last().copied()
     }

@@ -13,7 +13,8 @@ use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Renames,
     Resolution, Retired, Uncovered, append_one, end_of, finished_records, read_next, resolve,
-    restore_skipped, retire, retry_if_trimmed, unfinished_letters,
+    restore_skipped, retention_store, retire, retry_if_trimmed, unfinished_letters,
+    with_tenant_function,
 };
 use crate::log::{Batch, CleanupPolicy, Position};
 use crate::membership::OutOfRange;
@@ -30,18 +31,18 @@ pub(crate) enum Indexes {
     Conflict(Epoch),
 }
 
-/// Refuses a compacted dead-letter log and warns about one with limited retention.
+/// Refuses a compacted dead-letter log and warns about one whose retention may remove unfinished letters.
 pub(crate) fn check_cleanup(engine: &Engine) -> Result<(), Error> {
     for log in &engine.config.dead_letter_logs {
         let CleanupPolicy { retain_for, retain_bytes, compacts, .. } = log.cleanup_policy();
-        let log = log.info().name.clone();
+        let (is_protected, log) = (retention_store(&**log).is_some(), log.info().name.clone());
         if compacts {
             return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
                 "dead-letter log \"{log}\" uses compaction, which keeps only the last record of each key; \
                  use a topic with cleanup.policy=delete"
             )));
         }
-        if retain_for.is_some() || retain_bytes.is_some() {
+        if !is_protected && (retain_for.is_some() || retain_bytes.is_some()) {
             engine.warn(&Warning::DeadLetterRetention { log, retain_for, retain_bytes });
         }
     }
@@ -84,6 +85,17 @@ pub(crate) async fn load_indexes(
     Ok(Indexes::Loaded(indexes))
 }
 
+/// The control record of a claim.
+pub(super) fn claim_record(
+    engine: &Engine,
+    Claim { partition, epoch }: Claim,
+    key: &Key,
+) -> Record {
+    let claimed =
+        Renames::announce(ControlRecord::Claimed { epoch }.write(key), &*engine.log(partition));
+    with_tenant_function(claimed, engine.options().tenant.as_ref())
+}
+
 async fn load_index(
     engine: &Engine,
     loader: &Loader,
@@ -111,8 +123,7 @@ async fn load_index(
     };
     let write = |control: &ControlRecord| append(control.write(key));
     // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
-    let claimed =
-        append(Renames::announce(ControlRecord::Claimed { epoch }.write(key), source)).await?;
+    let claimed = append(claim_record(engine, Claim { partition, epoch }, key)).await?;
     let config = Arc::clone(&engine.config);
     let mut request = LoadRequest {
         key: Arc::clone(key),
@@ -124,6 +135,7 @@ async fn load_index(
         is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
         has_extractor: engine.options().extractor.is_some(),
         summarizes: true,
+        releases: false,
     };
     let (committed, mut replay, mut has_inherited) =
         (replay_of(progress, info.uuid.into())?, None, false);

@@ -6,7 +6,7 @@ use crate::Error;
 use crate::consumer::driver::wait::{run_jobs, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{DivertWrite, WriteResult};
-use crate::dead_letter::{Letter, end_of, for_each};
+use crate::dead_letter::{Letter, end_of, for_each, with_tenant};
 use crate::log::{Batch, Log, Outcome, Position};
 use crate::types::{Offset, Timestamp};
 
@@ -37,6 +37,7 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
             let letter =
                 Letter::write(target.kind, key, turn.epoch(), time, stored, cause, previous);
             previous = Some(stored.offset);
+            let letter = with_tenant(letter, engine.options().tenant.as_ref());
             (*partition, Letter::with_extractor(letter, engine.config.extractor_name()))
         })
     });

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{join_all, select};
 
@@ -17,8 +17,13 @@ use crate::log::Position;
 
 /// The shortest pause between two rounds. Each round commits.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The most that the last round adds to a shutdown.
-const LAST_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Summary,
+    /// Also tells retention what the next owner does not need.
+    Release,
+}
 
 /// Runs until the consumer begins to stop.
 pub(super) async fn summary_loop(engine: &Arc<Engine>) {
@@ -33,9 +38,8 @@ pub(super) async fn summary_loop(engine: &Arc<Engine>) {
 }
 
 /// Call it after the last commit.
-pub(crate) async fn write_last_summaries(engine: &Arc<Engine>, deadline: Instant) {
-    let within = deadline.saturating_duration_since(engine.runtime.now()).min(LAST_WITHIN);
-    select(pin!(round(engine, due(engine, true), true)), pin!(sleep(engine, within))).await;
+pub(super) async fn last_round(engine: &Arc<Engine>) {
+    round(engine, due(engine, true), true).await;
 }
 
 fn due(engine: &Engine, last: bool) -> Vec<SummaryJob> {
@@ -45,11 +49,12 @@ fn due(engine: &Engine, last: bool) -> Vec<SummaryJob> {
 
 async fn round(engine: &Arc<Engine>, mut jobs: Vec<SummaryJob>, is_committed: bool) {
     for jobs in jobs.chunk_by_mut(|a, b| a.log == b.log) {
-        let stored = summarize(engine, jobs, is_committed).await.unwrap_or_else(|error| {
-            let subscription = &*engine.config.subscription;
-            tracing::debug!(subscription, "cannot summarize the dead letters: {error}");
-            vec![false; jobs.len()]
-        });
+        let stored =
+            summarize(engine, jobs, Purpose::Summary, is_committed).await.unwrap_or_else(|error| {
+                let subscription = &*engine.config.subscription;
+                tracing::debug!(subscription, "cannot summarize the dead letters: {error}");
+                vec![false; jobs.len()]
+            });
         for (job, is_stored) in jobs.iter().zip(stored) {
             engine.locked(|state| state.dead_letters().end_summary(job, is_stored));
         }
@@ -57,9 +62,10 @@ async fn round(engine: &Arc<Engine>, mut jobs: Vec<SummaryJob>, is_committed: bo
 }
 
 /// Loads these indexes of one log as their next owner would. Returns for each whether its summary was stored.
-async fn summarize(
+pub(super) async fn summarize(
     engine: &Arc<Engine>,
     jobs: &mut [SummaryJob],
+    purpose: Purpose,
     is_committed: bool,
 ) -> Result<Vec<bool>, Error> {
     let (loader, options) = (&engine.loaders[jobs[0].log], engine.options());
@@ -83,6 +89,7 @@ async fn summarize(
             // A newer owner may have one.
             is_foreign: Arc::new(|letter| letter.ordering_key.is_some()),
             summarizes: true,
+            releases: purpose == Purpose::Release,
             ..LoadRequest::unclaimed(&job.key, (job.partition, below), reconciler)
         });
     }

@@ -1,8 +1,10 @@
 //! Decides when an index needs a new summary.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{DeadLetterState, index_mut, log_of};
+use super::{DeadLetterState, OwnedIndex, index_mut, log_of};
+use crate::dead_letter::Needed;
 use crate::store::Key;
 use crate::types::{Claim, Offset, Partition};
 
@@ -59,6 +61,46 @@ impl DeadLetterState {
                 partition: owned.partition,
                 letters: *letters,
             })
+        });
+        due.collect()
+    }
+
+    /// The indexes of a log with finished letters that they have not released yet.
+    pub(crate) fn due_releases(
+        &mut self,
+        log: usize,
+        needed: &BTreeMap<Partition, Needed>,
+    ) -> Vec<SummaryJob> {
+        self.jobs_where(log, |OwnedIndex { index, partition, .. }| {
+            let (oldest, _) = index.bounds();
+            needed.get(partition).is_some_and(|it| it.awaits_release(&index.key, oldest.any))
+        })
+    }
+
+    /// The indexes of a log whose claim its retention has removed.
+    pub(crate) fn removed_claims(
+        &mut self,
+        log: usize,
+        needed: &BTreeMap<Partition, Needed>,
+    ) -> Vec<SummaryJob> {
+        self.jobs_where(log, |OwnedIndex { index, partition, claim, .. }| {
+            needed.get(partition).is_some_and(|it| it.lacks_claim(&index.key, claim.epoch))
+        })
+    }
+
+    fn jobs_where(
+        &mut self,
+        log: usize,
+        is_due: impl Fn(&mut OwnedIndex) -> bool,
+    ) -> Vec<SummaryJob> {
+        let own = self
+            .indexes
+            .iter_mut()
+            .filter(|(id, it)| log_of(**id) == log && it.superseded.is_none());
+        let due = own.filter_map(|(_, owned)| {
+            let (claim, partition, key) =
+                (owned.claim, owned.partition, Arc::clone(&owned.index.key));
+            is_due(owned).then_some(SummaryJob { claim, log, key, partition, letters: 0 })
         });
         due.collect()
     }
