@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use procession::{
-    BoxError, Class, Codec, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Headers, Key, Log,
-    Offset, OffsetStore, Partition, Producer, Record, Retry, SCHEMA_HEADER, Turn, typed,
-    typed_batch, typed_blocking,
+    BoxError, CircuitBreaker, Class, Codec, ConsumerBuilder, Epoch, Error, ErrorKind, Failure,
+    Headers, Key, Log, Offset, OffsetStore, Partition, Policy, Producer, Record, Retry,
+    SCHEMA_HEADER, Turn, typed, typed_batch, typed_blocking,
 };
 use procession_core::Json;
 use procession_memory::{MemoryLog, MemoryStore};
@@ -342,6 +342,58 @@ fn a_payload_of_a_newer_version_is_refused_and_not_misread() {
         "decode consumer::codec::Order: schema version 5 is newer than this codec's version 3";
     assert!(story.contains(expected), "{story}");
     assert!(story.contains("corrupt failure after 1 attempt;"), "{story}");
+}
+
+#[test]
+fn a_newer_version_can_wait_for_its_reader_and_delays_only_its_key() {
+    let (world, store, parked) = (Virtual::new(), MemoryStore::new(), MemoryLog::new(1));
+    let newer = || Json::<Order>::version(2).upgrade(1, |old: Value| Ok(old));
+    let of_each = |prefix: &str, number, codec: &Json<Order>| -> Vec<_> {
+        let encode = |n| Record::encode(format!("{prefix}{n}"), &Order { number }, codec).unwrap();
+        (0..50).map(encode).collect()
+    };
+    let records =
+        [of_each("new", 0, &newer()), of_each("new", 1, &ORDERS), of_each("old", 2, &ORDERS)];
+    let (log, done) = (filled(&world, records.concat()), Arc::new(Mutex::new(Vec::new())));
+    let start = |codec: Json<Order>| {
+        let builder = builder(&world, &log, &store).on_exhausted(Policy::park(parked.clone()));
+        let consumer = builder.circuit_breaker(CircuitBreaker::default()).build().unwrap();
+        let (handle, done) = (consumer.handle(), Arc::clone(&done));
+        let handler = typed(codec.wait_for_newer(), move |order: Order, turn: Turn| {
+            done.lock().unwrap().push((turn.group().unwrap().to_string(), order.number));
+            async { Ok::<_, BoxError>(()) }
+        });
+        (handle, consumer.run(handler))
+    };
+
+    let (handle, run) = start(Json::new());
+    let operator = async {
+        world.sleep(Duration::from_millis(10)).await;
+        assert_eq!(done.lock().unwrap().len(), 50);
+        world.sleep(Duration::from_secs(3600)).await;
+        let explained = handle.explain_group("new7").await.unwrap().remove(0).to_string();
+        assert!(explained.contains("postponed"), "{explained}");
+        assert!(explained.contains("schema version 2 is newer than this codec"), "{explained}");
+        handle.request_shutdown();
+    };
+    let summary = world.block_on(async { futures::join!(run, operator).0 }).unwrap();
+    assert_eq!((summary.records_done, summary.records_parked), (50, 0));
+
+    done.lock().unwrap().clear();
+    assert_eq!(world.block_on(start(newer()).1).unwrap().records_done, 100);
+    let done = done.lock().unwrap();
+    let numbers = done.iter().filter(|(key, _)| key == "new7").map(|(_, number)| *number);
+    assert_eq!(numbers.collect::<Vec<_>>(), [0, 1]);
+}
+
+#[test]
+fn a_codec_that_waits_for_newer_versions_still_fails_on_garbage() {
+    let world = Virtual::new();
+    let log = filled(&world, [garbage("a")]);
+    let handler = typed(Json::new().wait_for_newer(), async |_: Order, _| Ok::<_, BoxError>(()));
+    let error =
+        world.block_on(builder(&world, &log, &MemoryStore::new()).run(handler)).unwrap_err();
+    assert!(story(&error).contains("corrupt failure"), "{error:?}");
 }
 
 #[test]

@@ -29,6 +29,7 @@ use crate::{Error, ErrorKind};
 /// struct OrderV2 { item: String, currency: String }
 ///
 /// let orders = Json::<Order>::version(3)
+///     .wait_for_newer()
 ///     .upgrade(1, |mut old: Value| {
 ///         old["currency"] = json!("EUR");
 ///         Ok(old)
@@ -55,6 +56,7 @@ use crate::{Error, ErrorKind};
 pub struct Json<T> {
     version: u32,
     upgrades: BTreeMap<u32, Arc<Upgrade>>,
+    waits_for_newer: bool,
     value: PhantomData<fn() -> T>,
 }
 
@@ -73,7 +75,20 @@ impl<T> Json<T> {
     /// [`upgrade`](Self::upgrade); newer versions are rejected.
     #[must_use]
     pub const fn version(version: u32) -> Self {
-        Self { version, upgrades: BTreeMap::new(), value: PhantomData }
+        Self { version, upgrades: BTreeMap::new(), waits_for_newer: false, value: PhantomData }
+    }
+
+    /// Lets a record with a newer schema version wait for a reader that knows it, instead of failing as
+    /// [`Corrupt`](crate::Class::Corrupt). Set it if a rolling deploy can raise the version, starting with the release
+    /// before.
+    ///
+    /// The turn is [postponed](crate::Failure::postpone): it spends no attempt, and only the later records of its key
+    /// wait. [`explain_group`](crate::Handle::explain_group) names both versions. There is no time limit, so a
+    /// consumer with [`until_end`](crate::ConsumerBuilder::until_end) waits too.
+    #[must_use]
+    pub const fn wait_for_newer(mut self) -> Self {
+        self.waits_for_newer = true;
+        self
     }
 
     /// Adds a step that converts payloads from version `from` to `from + 1`. An old payload passes
@@ -128,6 +143,10 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
         self.version
     }
 
+    fn waits_for_newer(&self) -> bool {
+        self.waits_for_newer
+    }
+
     fn encode(&self, value: &T) -> Result<Option<Bytes>, BoxError> {
         let json = serde_json::to_vec(value)?;
         Ok((json != b"null").then(|| json.into()))
@@ -154,7 +173,7 @@ impl<T> Default for Json<T> {
 
 impl<T> Clone for Json<T> {
     fn clone(&self) -> Self {
-        Self { version: self.version, upgrades: self.upgrades.clone(), value: PhantomData }
+        Self { upgrades: self.upgrades.clone(), ..*self }
     }
 }
 
@@ -163,6 +182,7 @@ impl<T> fmt::Debug for Json<T> {
         f.debug_struct("Json")
             .field("version", &self.version)
             .field("upgrades_from", &self.upgrades.keys())
+            .field("waits_for_newer", &self.waits_for_newer)
             .finish()
     }
 }

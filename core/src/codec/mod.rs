@@ -10,6 +10,7 @@ pub use typed::{Typed, TypedBatch, typed, typed_batch, typed_blocking};
 
 use std::any::type_name;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -22,6 +23,9 @@ use crate::{Error, ErrorKind};
 ///
 /// A record without it has version 1.
 pub const SCHEMA_HEADER: &str = "procession-schema";
+
+/// How often a record that waits for a newer reader is tried. A new owner tries it at once.
+const NEWER_READER_WAIT: Duration = Duration::from_secs(30);
 
 /// Converts between values and payloads.
 ///
@@ -69,7 +73,8 @@ pub const SCHEMA_HEADER: &str = "procession-schema";
 ///
 /// - The codec's own version is decoded directly.
 /// - An older version is passed to [`decode`](Self::decode), which upgrades or rejects it.
-/// - A newer version is rejected before `decode` is called. Deploy readers before writers.
+/// - A newer version is rejected before `decode` is called. Deploy readers before writers, or
+///   let such records wait with `Json::wait_for_newer`.
 ///
 /// # Absent payloads
 /// For a tombstone, `decode` receives `None` and decides whether that is a valid value. `encode`
@@ -97,6 +102,12 @@ pub trait Codec: Send + Sync {
     /// # Errors
     /// If the payload is invalid. The error is not retried.
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<Self::Value, BoxError>;
+
+    /// Whether a turn whose record has a newer version is postponed. Not a public API.
+    #[doc(hidden)]
+    fn waits_for_newer(&self) -> bool {
+        false
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -112,6 +123,9 @@ impl<C: Codec + ?Sized> Codec for &C {
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<C::Value, BoxError> {
         (**self).decode(payload, version)
     }
+    fn waits_for_newer(&self) -> bool {
+        (**self).waits_for_newer()
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -126,6 +140,9 @@ impl<C: Codec + ?Sized> Codec for Arc<C> {
     }
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<C::Value, BoxError> {
         (**self).decode(payload, version)
+    }
+    fn waits_for_newer(&self) -> bool {
+        (**self).waits_for_newer()
     }
 }
 
@@ -176,6 +193,16 @@ impl Record {
     }
 }
 
+/// The failure of a turn whose record cannot be decoded.
+fn failure_of<C: Codec + ?Sized>(error: Error, codec: &C) -> Failure {
+    match error.kind() {
+        ErrorKind::Version if codec.waits_for_newer() => {
+            Failure::postpone_for(error, NEWER_READER_WAIT)
+        }
+        _ => Failure::corrupt(error),
+    }
+}
+
 /// Parses the schema version header. The error is a hint for the user.
 fn schema_version(headers: &Headers) -> Result<u32, String> {
     let Some(digits) = headers.get(SCHEMA_HEADER) else { return Ok(1) };
@@ -207,9 +234,9 @@ impl Turn {
     ///
     /// # Errors
     /// A [`Corrupt`](crate::Class::Corrupt) failure whose source is the error of
-    /// [`Record::decode`].
+    /// [`Record::decode`]. With `Json::wait_for_newer`, a newer version is [postponed](Failure::postpone) instead.
     pub fn decode<C: Codec + ?Sized>(&self, codec: &C) -> Result<C::Value, Failure> {
-        self.record().record.decode(codec).map_err(Failure::corrupt)
+        self.record().record.decode(codec).map_err(|error| failure_of(error, codec))
     }
 
     /// Decodes the records of the turn up to the first invalid one.
@@ -235,7 +262,7 @@ impl Turn {
             match stored.record.decode(codec) {
                 Ok(value) => values.push(value),
                 Err(error) => {
-                    let failure = Failure::corrupt(error).after_first(values.len() as u32);
+                    let failure = failure_of(error, codec).after_first(values.len() as u32);
                     return (values, Err(failure));
                 }
             }
