@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, Offset};
+use procession_core::{Error, ErrorKind, Offset};
 
 use crate::append::appender::Appender;
 use crate::disk::Clock;
@@ -19,6 +19,7 @@ use crate::errors::system;
 use crate::requests::mailbox::{Mailbox, Reply};
 use crate::requests::maintenance::{Job, MaintenanceQueue, RetentionResult, Work};
 use crate::requests::progress::ProgressRequest;
+use crate::retention::letters::starts_with_control_record;
 use crate::retention::monitor::PinMonitor;
 use crate::retention::report::Trimmed;
 use crate::segment::file::Segment;
@@ -34,6 +35,8 @@ const EXPIRED_MAX: usize = 1000;
 /// Zeroing is skipped only while segments fill this quickly. A slower log gains nothing from it, and
 /// would keep the bytes of removed records for long.
 const BUSY_SEGMENT_MS: u64 = 10_000;
+/// The shortest pause between two checks whether a quiet log of letters needs a new segment.
+const ROLL_CHECK_MIN_MS: i64 = 1000;
 
 #[derive(Debug)]
 pub(crate) struct MaintenanceWorker {
@@ -48,6 +51,8 @@ pub(crate) struct MaintenanceWorker {
     due: Option<i64>,
     expired: VecDeque<Arc<str>>,
     pins: PinMonitor,
+    /// Whether it is a dead-letter or park log; `None` until a record has been read.
+    holds_letters: Option<bool>,
     /// Advanced while there is no other job.
     update: Option<Update>,
     /// Whether the last attempt to create the spare failed; only the first failure is logged.
@@ -72,6 +77,7 @@ impl MaintenanceWorker {
             deciding: false,
             due: None,
             expired: VecDeque::new(),
+            holds_letters: None,
             update: None,
             spare_failed: false,
         }
@@ -149,13 +155,44 @@ impl MaintenanceWorker {
     fn start_retention(&mut self, replies: Vec<Reply<Trimmed>>) {
         let (jobs, segments) = (Arc::clone(&self.jobs), self.stream.segments());
         self.deciding = true;
+        self.check_letters();
         let then = move |result| jobs.add(Job::Free(result, replies));
         self.progress.send(ProgressRequest::Trim(segments, Box::new(then)));
     }
 
+    /// Finds out whether the log holds letters. Such a log is often quiet, and its payloads must expire even so.
+    fn check_letters(&mut self) {
+        let rules = self.jobs.rules();
+        if self.holds_letters.is_none() && rules.removes_only_finished() {
+            let found = starts_with_control_record(&self.stream);
+            // Retention is a way to get rid of a damaged segment. After another error, the next run reads again.
+            let may_hold = found.as_ref().is_err_and(|error| error.kind() != ErrorKind::Corrupt);
+            self.holds_letters = found.unwrap_or_default();
+            self.jobs.set_keeps_letters(self.holds_letters.unwrap_or(may_hold));
+        }
+        let (segments, now) = (self.stream.segments(), self.clock.wall().as_millis());
+        if self.holds_letters == Some(true)
+            && let Some((after, active)) = rules.roll_after().zip(segments.last())
+            && active.header.log_time.saturating_add(after) <= now
+            && active.header.log_number < self.appender.with_queue(|queue| queue.last().0)
+        {
+            self.appender.roll(active.id());
+        }
+    }
+
     fn remove_segments(&mut self, result: RetentionResult) -> Result<Trimmed, Error> {
         let (mut decision, expired) = result?;
+        if decision.has_letters && self.holds_letters.replace(true) != Some(true) {
+            self.jobs.request_retention();
+        }
         self.pins.report(&mut decision, self.clock.wall().as_millis());
+        if let Some(after) =
+            self.jobs.rules().roll_after().filter(|_| self.holds_letters != Some(false))
+        {
+            decision.wake_at(Some(
+                self.clock.wall().as_millis().saturating_add(after.max(ROLL_CHECK_MIN_MS)),
+            ));
+        }
         self.due = decision.due;
         let log = &self.stream.info.name;
         for subscription in &expired {

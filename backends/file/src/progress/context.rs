@@ -148,10 +148,18 @@ impl RetentionContext {
         now: i64,
     ) -> Decision {
         let partitions = segments.last().map_or(0, |active| active.header.base.len());
-        let subscriptions = self.subscriptions(contents, staged, partitions);
+        let mut subscriptions = self.subscriptions(contents, staged, partitions);
+        // The entry stays if the subscription is removed or expires.
+        let mut keys = contents.entries.keys().chain(staged.entries.keys());
+        let has_letters = keys
+            .any(|key| key.log == self.log && &*key.subscription == policy::LETTERS_SUBSCRIPTION);
+        if has_letters || self.maintenance.keeps_letters() {
+            policy::pin_letters(&mut subscriptions, partitions, now);
+        }
         // Log time never decreases, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
-        policy::decide(segments, &self.maintenance.rules(), &subscriptions, trims, now)
+        let rules = self.maintenance.rules();
+        Decision { has_letters, ..policy::decide(segments, &rules, &subscriptions, trims, now) }
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct MaintenanceQueue {
     retention_requested: AtomicBool,
     /// Whether a subscription pins segments that retention would otherwise remove.
     pinned: AtomicBool,
+    /// Whether it is a dead-letter or park log, or may be one.
+    keeps_letters: AtomicBool,
     rules: Mutex<RetentionRules>,
     /// Whether the rules are those of other handles.
     adopts_rules: bool,
@@ -54,8 +56,8 @@ impl MaintenanceQueue {
     pub(crate) fn new() -> Self {
         let jobs = Mailbox::default();
         let trims = Mailbox::new(Arc::clone(jobs.parker()));
-        let (retention_requested, pinned, rules, adopts_rules) = Default::default();
-        Self { jobs, trims, retention_requested, pinned, rules, adopts_rules }
+        let (retention_requested, pinned, keeps_letters, rules, adopts_rules) = Default::default();
+        Self { jobs, trims, retention_requested, pinned, keeps_letters, rules, adopts_rules }
     }
 
     /// A shared primary without rules of its own adopts those of other handles.
@@ -96,6 +98,15 @@ impl MaintenanceQueue {
     /// Called by the progress writer with each retention decision, before any later commit.
     pub(crate) fn set_pinned(&self, pinned: bool) {
         self.pinned.store(pinned, Ordering::SeqCst);
+    }
+
+    /// Called by the maintenance worker before it asks for a retention decision.
+    pub(crate) fn set_keeps_letters(&self, keeps: bool) {
+        self.keeps_letters.store(keeps, Ordering::SeqCst);
+    }
+
+    pub(crate) fn keeps_letters(&self) -> bool {
+        self.keeps_letters.load(Ordering::SeqCst)
     }
 
     /// Progress was committed or deleted, which may have unpinned segments.

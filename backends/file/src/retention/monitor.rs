@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::policy::Decision;
+use super::policy::{Decision, LETTERS_SUBSCRIPTION};
 use super::report::Pin;
 
 /// How long the log must be open, and the subscription without a commit, so that a restart causes no warning.
@@ -39,6 +39,15 @@ impl PinMonitor {
         #[cfg(feature = "metrics")]
         self.set_gauges(decision);
         for pin in self.abandoned(decision, now) {
+            if &*pin.subscription == LETTERS_SUBSCRIPTION {
+                tracing::warn!(
+                    log = &*self.log,
+                    "unfinished letters keep {:.1} MiB that retention would remove; redrive or discard the oldest \
+                     keys in `procession parked list` and `procession dead list`, and run their subscription",
+                    pin.bytes as f64 / f64::from(1 << 20)
+                );
+                continue;
+            }
             tracing::warn!(
                 log = &*self.log,
                 subscription = &*pin.subscription,

@@ -12,6 +12,8 @@
 //! removed unless a subscription has an unfinished record in it. An older pinned segment does not
 //! prevent that, which leaves a gap in the offsets. While a subscription has cursors, the records
 //! that its next claim checks stay too.
+//!
+//! A log of dead letters gets no gaps: a letter would be unfinished again without the later record that finishes it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,6 +25,9 @@ use procession_core::{CleanupPolicy, Offset, Partition, Progress};
 use crate::retention::report::Pin;
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
+
+/// The subscription that consumers move past the finished letters of a dead-letter or park log.
+pub(crate) const LETTERS_SUBSCRIPTION: &str = "procession-letters";
 
 /// The retention options of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +43,16 @@ impl RetentionRules {
     /// Whether anything is ever removed or forgotten.
     pub(crate) const fn is_enabled(&self) -> bool {
         self.bytes.is_some() || self.age.is_some() || self.expire.is_some()
+    }
+
+    /// Whether there is a limit, which spares unfinished records.
+    pub(crate) const fn removes_only_finished(&self) -> bool {
+        (self.bytes.is_some() || self.age.is_some()) && !self.unfinished
+    }
+
+    /// The age in ms at which the active segment of a log of letters is sealed.
+    pub(crate) fn roll_after(&self) -> Option<i64> {
+        self.age.filter(|_| !self.unfinished).map(|age| millis(age) / 4)
     }
 
     pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
@@ -141,6 +156,30 @@ impl SubscriptionProgress {
     }
 }
 
+/// Pins the letters of the partitions in which no consumer has moved [`LETTERS_SUBSCRIPTION`] yet.
+pub(crate) fn pin_letters(
+    subscriptions: &mut Vec<SubscriptionProgress>,
+    partitions: usize,
+    now: i64,
+) {
+    let stored = subscriptions.iter().position(|it| &*it.name == LETTERS_SUBSCRIPTION);
+    let mut letters = stored.map_or_else(
+        || SubscriptionProgress {
+            name: LETTERS_SUBSCRIPTION.into(),
+            moved: now,
+            live: false,
+            partitions: Vec::new(),
+        },
+        |at| subscriptions.remove(at),
+    );
+    let list = &mut letters.partitions;
+    list.extend((0..partitions as u32).map(|number| (number, Finished::of(&Progress::default()))));
+    // The sort is stable, so stored progress comes first and stays.
+    list.sort_by_key(|(partition, _)| *partition);
+    list.dedup_by_key(|(partition, _)| *partition);
+    subscriptions.push(letters);
+}
+
 /// The subscriptions that have expired.
 pub(crate) fn expired(
     subscriptions: &[SubscriptionProgress],
@@ -177,6 +216,8 @@ pub(crate) struct Decision {
     pub(crate) stopped: BTreeMap<Arc<str>, i64>,
     /// Subscriptions that lose unfinished records, with one of them.
     pub(crate) overtaken: Vec<(Arc<str>, Partition, Offset)>,
+    /// A consumer has used the log for its letters.
+    pub(crate) has_letters: bool,
     /// When the decision may change with time alone, as wall time in ms.
     pub(crate) due: Option<i64>,
 }
@@ -192,6 +233,7 @@ pub(crate) fn decide(
     let mut decision = Decision { trims: trims.clone(), ..Decision::default() };
     let mut newer: u64 = segments.iter().map(|segment| segment.size()).sum();
     let mut first_left = None;
+    let allows_gaps = subscriptions.iter().all(|it| &*it.name != LETTERS_SUBSCRIPTION);
     for pair in segments.windows(2) {
         let (segment, next) = (&pair[0], &pair[1]);
         newer -= segment.size();
@@ -205,7 +247,8 @@ pub(crate) fn decide(
             continue;
         }
         let pinned = !rules.unfinished && decision.pin(subscriptions, segment, next);
-        if !pinned && decision.trims.add(segment.id(), segment.header.previous_end) {
+        let is_next = allows_gaps || first_left.is_none();
+        if !pinned && is_next && decision.trims.add(segment.id(), segment.header.previous_end) {
             decision.segments.push(segment.id());
         } else {
             first_left.get_or_insert(segment);
@@ -234,7 +277,7 @@ pub(crate) fn decide(
 }
 
 impl Decision {
-    pub(super) fn wake_at(&mut self, at: Option<i64>) {
+    pub(crate) fn wake_at(&mut self, at: Option<i64>) {
         self.due = match (self.due, at) {
             (Some(due), Some(at)) => Some(due.min(at)),
             (due, at) => due.or(at),

@@ -16,6 +16,9 @@ const FIRST_CHECK_AFTER: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const REPEAT_AFTER: Duration = Duration::from_secs(3600);
 
+/// The subscription that consumers move past the finished letters of a dead-letter or park log.
+const LETTERS_SUBSCRIPTION: &str = "procession-letters";
+
 /// A snapshot holds back all logs of a database, so only one log of a pool warns of it.
 static SNAPSHOTS: PerPool<Mutex<Warned>> = PerPool::new();
 
@@ -45,7 +48,18 @@ pub(crate) async fn monitor(shared: Arc<Shared>) {
 fn warn(log: &str, holds: &Holds, subscriptions: &mut Warned, snapshots: &mut Warned) {
     let now = Instant::now();
     for hold in holds.retention.iter().filter(|it| !it.has_members) {
-        if subscriptions.is_due(&hold.subscription, now) {
+        if !subscriptions.is_due(&hold.subscription, now) {
+            continue;
+        }
+        if &*hold.subscription == LETTERS_SUBSCRIPTION {
+            tracing::warn!(
+                target: "procession::postgres",
+                log,
+                "unfinished letters keep {:.1} MiB that retention would remove; redrive or discard the oldest keys in \
+                 `procession parked list` and `procession dead list`, and run their subscription",
+                hold.bytes as f64 / f64::from(1 << 20)
+            );
+        } else {
             tracing::warn!(
                 target: "procession::postgres",
                 log,

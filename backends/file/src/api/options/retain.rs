@@ -55,6 +55,9 @@ impl OpenOptions {
     /// active segment is never removed. Otherwise this behaves like
     /// [`retain_bytes`](Self::retain_bytes).
     ///
+    /// A dead-letter or park log starts a new segment after a quarter of `age`. It keeps its oldest unfinished letter,
+    /// and all later records.
+    ///
     /// If the wall clock jumps forward, segments expire early.
     pub const fn retain_for(mut self, age: Duration) -> Self {
         self.rules.age = Some(age);
