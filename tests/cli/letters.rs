@@ -296,7 +296,10 @@ fn all_means_all_of_one_kind() {
 #[test]
 fn letters_are_thrown_away_only_once_a_person_has_agreed() {
     let office = Office::with_letters();
-    office.refuses("parked discard b", "Permanently discard 3 records of key \"b\"? [y/N]");
+    office.refuses(
+        "parked discard b",
+        "Discard 3 records of key \"b\", so that they never run? [y/N]",
+    );
     let no = run(procession("parked discard b", &office.letters()), "no\n");
     assert_eq!(no.code, Some(1));
     assert!(office.ask("parked list").contains("5 records in 2 keys"));

@@ -47,10 +47,14 @@ pub(crate) enum Command {
     /// List the keys, each with its first error
     #[command(after_help = "Examples:
   procession parked list --log letters/parked
-  procession parked list --log letters/parked --json | jq -r .key")]
+  procession parked list --log letters/parked --json | jq -r .key
+  procession parked list --log letters/parked --tenant acme")]
     List {
         #[command(flatten)]
         log: LetterLog,
+        /// List only the keys of this tenant: text, or bytes such as `hex:00ff`
+        #[arg(long, value_name = "TENANT", value_parser = names::group)]
+        tenant: Option<GroupKey>,
     },
     /// Print a key's records in order, with payloads and errors
     #[command(after_help = "Examples:
@@ -65,16 +69,24 @@ pub(crate) enum Command {
     /// Process a key's records again, in order, before its pending records
     #[command(after_help = "Examples:
   procession parked redrive --log letters/parked case-7
-  procession parked redrive --log letters/parked --all")]
+  procession parked redrive --log letters/parked --tenant acme
+  procession parked redrive --log letters/parked --all
+  procession parked redrive --log letters/parked case-7 --newest")]
     Redrive {
         #[command(flatten)]
         log: LetterLog,
         #[command(flatten)]
         groups: Groups,
+        /// Process only the key's newest record and drop its older ones, as `keep_newest` does
+        #[arg(long, conflicts_with_all = ["no_key", "all", "tenant"])]
+        newest: bool,
     },
-    /// Drop a key's records permanently and let its newer records run
+    /// Give up a key's records, so that they never run, and let its newer records run
+    ///
+    /// This does not erase them: their payloads stay in the log until its retention removes them.
     #[command(after_help = "Examples:
   procession parked discard --log letters/parked case-7
+  procession parked discard --log letters/parked --tenant acme
   procession parked discard --log letters/parked --all --yes")]
     Discard {
         #[command(flatten)]
@@ -148,6 +160,9 @@ pub(crate) struct Groups {
     /// Select the records without a key
     #[arg(long)]
     no_key: bool,
+    /// Select every key of this tenant: text, or bytes such as `hex:00ff`
+    #[arg(long, value_name = "TENANT", value_parser = names::group)]
+    tenant: Option<GroupKey>,
     /// Select every key that `list` prints
     #[arg(long)]
     all: bool,
@@ -180,6 +195,7 @@ impl Payload {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Selection {
     All,
+    Tenant(GroupKey),
     /// `None` selects the records without a key.
     Group(Option<GroupKey>),
 }
@@ -192,6 +208,10 @@ impl From<OneGroup> for Selection {
 
 impl From<Groups> for Selection {
     fn from(many: Groups) -> Self {
-        if many.all { Self::All } else { Self::Group(many.group) }
+        match many.tenant {
+            Some(tenant) => Self::Tenant(tenant),
+            None if many.all => Self::All,
+            None => Self::Group(many.group),
+        }
     }
 }

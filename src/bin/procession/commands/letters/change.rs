@@ -49,6 +49,38 @@ pub(super) async fn redrive(
     Ok(Change::of(&list, format!("{total} of {group} will be redriven {}", when(&log, &list))))
 }
 
+/// Redrives only the newest record of one key.
+pub(super) async fn redrive_newest(
+    kind: Kind,
+    at: &LetterLog,
+    selection: &Selection,
+) -> Result<Change, CliError> {
+    let log = open::for_writing(at).await?;
+    let letters = Letters::new(log.clone());
+    let list = open::select(&letters, kind, selection).await?;
+    let first = &list[0];
+    // Another subscription may need every record.
+    if list.iter().any(|it| it.origin.subscription != first.origin.subscription) {
+        return Err(format!(
+            "nothing was redriven, because {} has records of several subscriptions; pass an entry of \
+             `Letters::list` to `Letters::redrive_newest`, or `skip` the older records",
+            groups(&list)
+        )
+        .into());
+    }
+    let mut sources: Vec<_> = list.iter().collect();
+    sources.dedup_by_key(|entry| entry.origin.log);
+    let skipped = match try_join_all(sources.into_iter().map(|it| letters.redrive_newest(it))).await
+    {
+        Err(error) if error.kind() == ErrorKind::Unsupported => return Err(error.into()),
+        result => finish(result, &log).await?,
+    };
+    let (older, next) = (count(skipped.iter().sum(), "older record"), when(&log, &list));
+    let message =
+        format!("the newest record of {} will be redriven {next}; dropped {older}", groups(&list));
+    Ok(Change::of(&list, message))
+}
+
 /// Asks for confirmation unless `yes` is set.
 pub(super) async fn discard(
     kind: Kind,
@@ -64,7 +96,7 @@ pub(super) async fn discard(
     } else {
         // The lock would keep the application from starting while the question is open.
         log.close().await?;
-        if !confirm(&format!("Permanently discard {total} of {group}?")) {
+        if !confirm(&format!("Discard {total} of {group}, so that they never run?")) {
             return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
         }
         open::for_writing(at).await?
@@ -184,12 +216,13 @@ fn is_missing(error: &Error) -> bool {
 }
 
 /// Closes the log, so that a consumer can open it as soon as the CLI reports success.
-async fn finish<T>(result: Result<T, Error>, log: &AnyLog) -> Result<(), CliError> {
+async fn finish<T>(result: Result<T, Error>, log: &AnyLog) -> Result<T, CliError> {
     let failed = |e: Error| {
         CliError::from(format!("{e}\nThe command may be partly recorded. It is safe to repeat."))
     };
-    result.map_err(failed)?;
-    log.clone().close().await.map_err(failed)
+    let value = result.map_err(failed)?;
+    log.clone().close().await.map_err(failed)?;
+    Ok(value)
 }
 
 fn confirm(question: &str) -> bool {

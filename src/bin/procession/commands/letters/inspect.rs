@@ -12,9 +12,14 @@ use crate::output::table::{Table, width};
 use crate::output::{json, names, phrases};
 
 /// One line per group, then the totals.
-pub(super) async fn list(kind: Kind, at: &LetterLog, json: bool) -> Result<String, CliError> {
+pub(super) async fn list(
+    kind: Kind,
+    at: &LetterLog,
+    selection: &Selection,
+    json: bool,
+) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(at).await?);
-    let list = open::select(&letters, kind, &Selection::All).await?;
+    let list = open::select(&letters, kind, selection).await?;
     if json {
         return Ok(list.iter().map(json::group).collect());
     }
@@ -42,7 +47,11 @@ pub(super) async fn list(kind: Kind, at: &LetterLog, json: bool) -> Result<Strin
             age(head.at),
             names::escaped(head.error.as_deref().unwrap_or_default()),
         ];
-        table.row(row, Vec::new());
+        let tenant = entry.tenant.as_ref().filter(|_| *selection == Selection::All);
+        table.row(
+            row,
+            tenant.map(|it| format!("tenant \"{}\"", open::tenant_name(it))).into_iter().collect(),
+        );
     }
     let total = phrases::records(&list);
     Ok(format!("{}{total} in {}\n", table.print(width()), phrases::count(list.len() as u64, "key")))

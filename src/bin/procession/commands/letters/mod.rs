@@ -5,6 +5,7 @@ mod change;
 mod inspect;
 mod open;
 
+use self::args::Selection;
 pub(crate) use self::args::{Command, Kind};
 pub(crate) use self::open::holds_letters;
 use crate::error::CliError;
@@ -12,13 +13,17 @@ use crate::output::Output;
 
 pub(crate) async fn run(kind: Kind, command: Command, out: Output) -> Result<(), CliError> {
     let change = match command {
-        Command::List { log } => {
-            return out.print(&inspect::list(kind, &log, out.is_json()).await?);
+        Command::List { log, tenant } => {
+            let selection = tenant.map_or(Selection::All, Selection::Tenant);
+            return out.print(&inspect::list(kind, &log, &selection, out.is_json()).await?);
         }
         Command::Show { log, group } => {
             return out.print(&inspect::show(kind, &log, &group.into(), out.is_json()).await?);
         }
-        Command::Redrive { log, groups } => change::redrive(kind, &log, &groups.into()).await?,
+        Command::Redrive { log, groups, newest: true } => {
+            change::redrive_newest(kind, &log, &groups.into()).await?
+        }
+        Command::Redrive { log, groups, .. } => change::redrive(kind, &log, &groups.into()).await?,
         Command::Discard { log, groups, yes } => {
             change::discard(kind, &log, &groups.into(), yes).await?
         }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use procession::{
-    AnyLog, Budget, Error, GroupLetters, LETTER_HEADER, Letters, Log, Partition, Position, Want,
+    AnyLog, Budget, Error, GroupKey, GroupLetters, LETTER_HEADER, Letters, Log, Partition,
+    Position, Want,
 };
 
 use super::args::{Kind, LetterLog, Selection};
@@ -52,7 +53,10 @@ pub(super) async fn select(
     kind: Kind,
     selection: &Selection,
 ) -> Result<Vec<GroupLetters>, CliError> {
-    let mut list = letters.list().await?;
+    let mut list = match selection {
+        Selection::Tenant(tenant) => letters.of_tenant(tenant.clone()).list().await?,
+        Selection::All | Selection::Group(_) => letters.list().await?,
+    };
     if let Selection::Group(group) = selection {
         list.retain(|entry| entry.group == *group);
     }
@@ -63,6 +67,9 @@ pub(super) async fn select(
     let (word, other) = (kind.word(), kind.other().word());
     let mut message = match selection {
         Selection::All => format!("no {} in this log", kind.plural()),
+        Selection::Tenant(tenant) => {
+            format!("no {} of tenant \"{}\" in this log", kind.plural(), tenant_name(tenant))
+        }
         Selection::Group(group) => {
             format!("no {} of {} in this log", kind.plural(), names::quoted(group.as_ref()))
         }
@@ -75,7 +82,15 @@ pub(super) async fn select(
         (Selection::Group(_), true) => {
             message += &format!("; run `procession {word} list` to see its keys");
         }
+        (Selection::Tenant(_), true) => {
+            message += &format!("; run `procession {word} list` to see its tenants");
+        }
         (Selection::All, true) => {}
     }
     Err(message.into())
+}
+
+/// A tenant as `--tenant` takes it. Keys without a tenant have the empty name.
+pub(super) fn tenant_name(tenant: &GroupKey) -> String {
+    if tenant.as_ref().is_empty() { String::new() } else { names::of_group(Some(tenant)) }
 }
