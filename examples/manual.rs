@@ -32,6 +32,9 @@ mod manual {
     #[doc = include_str!("../docs/failure.md")]
     struct Failures;
 
+    #[doc = include_str!("../docs/personal-data.md")]
+    struct PersonalData;
+
     #[doc = include_str!("../docs/kafka.md")]
     struct Kafka;
 

@@ -39,7 +39,8 @@ pub fn migrations() -> Vec<Migration> {
         "0005_histories",
         "0006_idle",
         "0007_holds",
-        "0008_controls"
+        "0008_controls",
+        "0009_letters"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

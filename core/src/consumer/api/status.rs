@@ -99,8 +99,10 @@ impl Handle {
     /// The dead-letter and park logs of this consumer's policies. Empty after it has stopped.
     #[must_use]
     pub fn letters(&self) -> Vec<Letters> {
-        let logs = self.engine().map(|engine| engine.config.dead_letter_logs.clone());
-        logs.unwrap_or_default().iter().map(Arc::clone).map(Letters::new).collect()
+        let Some(engine) = self.engine() else { return Vec::new() };
+        let (name, tenants) = (&engine.config.subscription, engine.options().tenant.as_ref());
+        let logs = engine.config.dead_letter_logs.iter();
+        logs.map(|log| Letters::of_consumer(Arc::clone(log), name, tenants)).collect()
     }
 }
 

@@ -42,12 +42,12 @@ use crate::types::LetterKind;
 /// until they are written. At 2,048 pending writes, new turns wait for up to a second.
 ///
 /// # Retention
-/// Give the log unlimited retention. Retention counts from when a record was moved, although the
-/// handler still sees the original timestamp.
+/// On files and PostgreSQL, the log's retention removes only finished letters. Give any other log unlimited
+/// retention. It counts from when a record was moved, although the handler still sees the original timestamp.
 ///
 /// | Situation | Result |
 /// |---|---|
-/// | The log has a time or size limit | `Warning::DeadLetterRetention` at start |
+/// | A time or size limit may remove unfinished letters | `Warning::DeadLetterRetention` at start |
 /// | The topic is compacted | A `Config` error at start |
 /// | Dead letters were deleted | `Warning::DeadLettersLost` at the next claim or redrive |
 /// | Parked or cascaded records were deleted, or the log was restored from an older backup | The group stays held. The next claim or redrive stops the consumer with `Trimmed`; see `ConsumerBuilder::abandon_letters` |

@@ -12,6 +12,8 @@ struct Group<'a> {
     redrive_requested: bool,
     /// The former name of `redrive_requested`.
     ordered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
     #[serde(flatten)]
     first: Common<'a>,
 }
@@ -80,7 +82,14 @@ fn common<'a>(
 
 pub(crate) fn group(entry: &GroupLetters) -> String {
     let GroupLetters { letters, ordered, first, ref head, .. } = *entry;
-    line(&Group { letters, redrive_requested: ordered, ordered, first: common(entry, first, head) })
+    let tenant = entry.tenant.as_ref().map(|it| text(it.as_ref()));
+    line(&Group {
+        letters,
+        redrive_requested: ordered,
+        ordered,
+        tenant,
+        first: common(entry, first, head),
+    })
 }
 
 pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &Letter) -> String {
