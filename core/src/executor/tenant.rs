@@ -122,7 +122,7 @@ impl TenantLimits {
                 ("weight", value) => limits.weight = Some(value.parse().ok()?),
                 ("concurrency", value) => limits.concurrency = Some(value.parse().ok()?),
                 ("turns_per_second", value) => {
-                    limits.turns_per_second = Some(Rate::from_f64(value.parse().ok()?)?)
+                    limits.turns_per_second = Some(Rate::from_f64(value.parse().ok()?)?);
                 }
                 ("burst", value) => limits.burst = Some(value.parse().ok()?),
                 ("shared", value) => limits.shared = Some(value.parse().ok()?),

@@ -132,7 +132,7 @@ impl Handle {
         let now = engine.runtime.now();
         engine.update(|state, effects| match tenant {
             Some(it) => {
-                _ = state.set_own_control(&Control::LimitTenant(it.clone(), limits), now, effects)
+                _ = state.set_own_control(&Control::LimitTenant(it.clone(), limits), now, effects);
             }
             None => state.set_tenant_limits(None, limits, effects),
         });

@@ -60,7 +60,7 @@ impl State {
             None => return Some(turn),
             Some(Fate::Policy(error)) => self.fail_untried(turn, &error, now, effects),
             Some(Fate::Wait(until)) => {
-                self.complete(turn.id(), Verdict::again(until, false), now, effects)
+                self.complete(turn.id(), Verdict::again(until, false), now, effects);
             }
         }
         None
