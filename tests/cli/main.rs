@@ -9,6 +9,7 @@ mod cat;
 mod commands;
 mod consume;
 mod holds;
+mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod letters;

@@ -33,7 +33,7 @@ pub(crate) struct Cli {
 enum Command {
     Send(commands::send::Args),
     Cat(commands::cat::Args),
-    Consume(commands::consume::Args),
+    Consume(Box<commands::consume::Args>),
     Status(commands::status::Args),
     Explain(commands::explain::Args),
     Seek(commands::seek::Args),
@@ -58,7 +58,7 @@ impl Cli {
         match self.command {
             Command::Send(args) => commands::send::run(args, out).await,
             Command::Cat(args) => commands::cat::run(args, out).await,
-            Command::Consume(args) => commands::consume::run(args, out).await,
+            Command::Consume(args) => commands::consume::run(*args, out).await,
             Command::Plan(args) => commands::plan::run(&args, out),
             Command::Completions(args) => commands::completions::run(&args, definition(), out),
             Command::Status(args) => commands::status::run(args, out).await,

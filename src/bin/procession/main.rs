@@ -14,11 +14,12 @@ mod stop;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    output::logging::install(|warning| output::note(&args::hide_passwords(warning.to_owned())));
+    output::logging::install(args::hide_passwords);
     match futures::executor::block_on(args::parse().run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output::note(&args::hide_passwords(error.to_string()));
+            let message = args::hide_passwords(error.to_string());
+            output::messages::print(tracing::Level::ERROR, &message, serde_json::Map::new());
             ExitCode::FAILURE
         }
     }

@@ -1,4 +1,4 @@
-//! Reads the token of the admin routes.
+//! Reads the token of the admin routes, and other secrets.
 
 use std::env::{self, VarError};
 use std::fs::File;
@@ -11,13 +11,22 @@ use crate::error::CliError;
 pub(super) const TOKEN_VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
 const TOKEN_BYTES_MAX: u64 = 4096;
 
-/// From `file` if it is given, and otherwise from the environment.
+/// The admin token.
 pub(super) fn read(file: Option<&Path>) -> Result<Option<String>, CliError> {
+    read_secret("the admin token", file, TOKEN_VARIABLE)
+}
+
+/// From `file` if it is given, and otherwise from the environment.
+pub(super) fn read_secret(
+    what: &str,
+    file: Option<&Path>,
+    variable: &str,
+) -> Result<Option<String>, CliError> {
     let Some(path) = file else {
-        return match env::var(TOKEN_VARIABLE) {
+        return match env::var(variable) {
             Ok(token) => Ok(Some(token)),
             Err(VarError::NotPresent) => Ok(None),
-            Err(VarError::NotUnicode(_)) => Err(format!("{TOKEN_VARIABLE} is not ASCII").into()),
+            Err(VarError::NotUnicode(_)) => Err(format!("{variable} is not ASCII").into()),
         };
     };
     let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
@@ -26,5 +35,5 @@ pub(super) fn read(file: Option<&Path>) -> Result<Option<String>, CliError> {
         Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
         Err(error) => error.to_string(),
     };
-    Err(format!("cannot read the admin token from {}: {cause}", path.display()).into())
+    Err(format!("cannot read {what} from {}: {cause}", path.display()).into())
 }

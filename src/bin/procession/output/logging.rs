@@ -1,10 +1,14 @@
 //! Prints the warnings that the library reports through `tracing`, such as a full volume or a peer with another token.
 
 use std::fmt::{Debug, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tracing::field::Field;
+use serde_json::{Map, Value};
+use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
+
+use super::messages;
 
 /// Starts the targets of all the library's crates.
 const LIBRARY: &str = "procession";
@@ -15,36 +19,64 @@ const OUTCOME_TARGET: &str = "procession_core::consumer::engine::shutdown";
 /// Marks the events of the warnings that a command prints through `on_warning`.
 const HOOK_FIELD: &str = "warning";
 
-/// Passes each warning to `print`.
-pub(crate) fn install(print: fn(&str)) {
+/// These have a line for each partition at every start and handoff, which only JSON shows.
+const PARTITION_TARGETS: [&str; 2] =
+    ["procession_core::consumer::driver::claim", "procession_core::consumer::engine::hooks"];
+
+static IS_SERVICE: AtomicBool = AtomicBool::new(false);
+
+/// Prints the library's warnings, after passing their text through `hide_secrets`.
+pub(crate) fn install(hide_secrets: fn(String) -> String) {
     // It fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(Warnings(print));
+    let _ = tracing::subscriber::set_global_default(Events { hide_secrets });
 }
 
-struct Warnings(fn(&str));
+/// Also prints retries and recoveries, and the consumer's warnings at a limited rate, so that the command needs no
+/// `on_warning`.
+pub(crate) fn log_as_service() {
+    IS_SERVICE.store(true, Ordering::Relaxed);
+    tracing::callsite::rebuild_interest_cache();
+}
 
-impl Subscriber for Warnings {
+pub(crate) fn is_service() -> bool {
+    IS_SERVICE.load(Ordering::Relaxed)
+}
+
+fn level_max() -> LevelFilter {
+    if is_service() { LevelFilter::INFO } else { LevelFilter::WARN }
+}
+
+struct Events {
+    hide_secrets: fn(String) -> String,
+}
+
+impl Subscriber for Events {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN
-            && (metadata.target().starts_with(LIBRARY) || metadata.target() == SERVER_TARGET)
-            && metadata.target() != OUTCOME_TARGET
-            && metadata.fields().field(HOOK_FIELD).is_none()
+        let (level, target) = (*metadata.level(), metadata.target());
+        metadata.is_event()
+            && level <= level_max()
+            && (target.starts_with(LIBRARY) || (target == SERVER_TARGET && level <= Level::WARN))
+            && target != OUTCOME_TARGET
+            && (level <= Level::WARN || messages::is_json() || !PARTITION_TARGETS.contains(&target))
+            && (is_service() || metadata.fields().field(HOOK_FIELD).is_none())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::WARN)
+        Some(level_max())
     }
 
     fn event(&self, event: &Event<'_>) {
-        let (mut context, mut message) = (String::new(), String::new());
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            // Writing to a string cannot fail.
-            let _ = match field.name() {
-                "message" => write!(message, "{value:?}"),
-                name => write!(context, "{name} {value:?}: "),
-            };
-        });
-        (self.0)(&format!("{context}{message}"));
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        // The message of a consumer's warning has its context already.
+        let is_complete = messages::is_json() || fields.values.contains_key(HOOK_FIELD);
+        let message = if is_complete { fields.message } else { fields.context + &fields.message };
+        for value in fields.values.values_mut() {
+            if let Value::String(text) = value {
+                *text = (self.hide_secrets)(std::mem::take(text));
+            }
+        }
+        messages::print(*event.metadata().level(), &(self.hide_secrets)(message), fields.values);
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -58,4 +90,40 @@ impl Subscriber for Warnings {
     fn enter(&self, _: &span::Id) {}
 
     fn exit(&self, _: &span::Id) {}
+}
+
+#[derive(Default)]
+struct Fields {
+    message: String,
+    /// The other fields, as text and for JSON.
+    context: String,
+    values: Map<String, Value>,
+}
+
+impl Fields {
+    fn add(&mut self, field: &Field, text: &dyn Debug, value: Value) {
+        // Writing to a string cannot fail.
+        let _ = write!(self.context, "{} {text:?}: ", field.name());
+        self.values.insert(field.name().to_owned(), value);
+    }
+}
+
+impl Visit for Fields {
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        match field.name() {
+            "message" => self.message = format!("{value:?}"),
+            _ => self.add(field, value, format!("{value:?}").into()),
+        }
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => value.clone_into(&mut self.message),
+            _ => self.add(field, &value, value.into()),
+        }
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field, &value, value.into());
+    }
 }

@@ -2,16 +2,17 @@
 
 pub(crate) mod json;
 pub(crate) mod logging;
+pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod phrases;
 pub(crate) mod record;
 pub(crate) mod table;
 
-use std::fmt::Display;
 use std::io::{self, Write};
 
 use serde::Serialize;
 
+pub(crate) use self::messages::{LogFormat, info, note};
 use crate::error::CliError;
 
 /// Standard output, in the format that the user chose.
@@ -57,11 +58,4 @@ impl Output {
             Err(e) => Err(format!("cannot write to standard output: {e}").into()),
         }
     }
-}
-
-/// Prints an error or a warning to standard error, with control characters escaped.
-pub(crate) fn note(message: &impl Display) {
-    let lines: Vec<_> = message.to_string().lines().map(names::escaped).collect();
-    // There is no other place to report a failure of standard error.
-    let _ = io::stderr().write_all(format!("procession: {}\n", lines.join("\n")).as_bytes());
 }

@@ -1,13 +1,15 @@
 //! `--admin`: serves the health routes, the metrics and the web page of the consumer.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
+use super::http::Endpoint;
 use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
-use crate::output::note;
+use crate::output::info;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Admin page")]
@@ -41,10 +43,17 @@ impl AdminArgs {
     }
 
     /// Serves until the result is dropped.
-    pub(super) fn serve(&self, handle: Handle) -> Result<Option<AdminServer>, CliError> {
+    pub(super) fn serve(
+        &self,
+        handle: Handle,
+        endpoint: Option<Arc<Endpoint>>,
+    ) -> Result<Option<AdminServer>, CliError> {
         let Some(address) = &self.admin else { return Ok(None) };
-        let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| note(&line));
+        let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| info(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
+        if let Some(endpoint) = endpoint {
+            admin = admin.ready_check(move || endpoint.check());
+        }
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }
@@ -52,7 +61,7 @@ impl AdminArgs {
             let set_token = format!("set {TOKEN_VARIABLE} or pass --admin-token-file");
             format!("--admin {address}: cannot {error}").replace("set a token", &set_token)
         })?;
-        note(&format!("admin: {}", server.url()));
+        info(&format!("admin: {}", server.url()));
         Ok(Some(server))
     }
 }

@@ -9,6 +9,7 @@ use std::{io, thread};
 use procession::backend::Claim;
 use procession::{Failure, Turn};
 
+use super::http;
 use super::processes::{self, Group, Processes, kill, terminate};
 use super::verdict::{Halt, Verdict};
 use crate::commands::token::TOKEN_VARIABLE;
@@ -18,6 +19,8 @@ use crate::stop;
 
 /// `EX_DATAERR` of `sysexits.h`.
 const PERMANENT: i32 = 65;
+/// `EX_UNAVAILABLE`.
+const UNAVAILABLE: i32 = 69;
 
 /// The script, and the processes that are running it.
 #[derive(Debug)]
@@ -79,6 +82,7 @@ impl Commands {
             // The command shares this output, so its failure says nothing about the record.
             _ if stop::is_stdout_closed() => Verdict::Halt(Halt::PipeClosed),
             Some(PERMANENT) => Verdict::Failed(Failure::permanent(cause())),
+            Some(UNAVAILABLE) => Verdict::Failed(Failure::unavailable(cause())),
             Some(126) => halt("a program is not executable (exit code 126)".to_owned()),
             Some(127) => halt("a program was not found (exit code 127)".to_owned()),
             _ => Verdict::Failed(Failure::transient(cause())),
@@ -155,6 +159,8 @@ impl Commands {
         let mut command = processes::shell(&self.script);
         command
             .env_remove(TOKEN_VARIABLE)
+            .env_remove(http::TOKEN_VARIABLE)
+            .env_remove(http::SECRET_VARIABLE)
             .env("PROCESSION_PARTITION", turn.partition().partition.to_string())
             .env("PROCESSION_OFFSET", turn.offset().to_string())
             .env("PROCESSION_RECORD_ID", turn.record_id().to_string())

@@ -1,0 +1,108 @@
+//! The options of `consume`.
+
+use std::num::{NonZeroU16, NonZeroU32};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::admin::AdminArgs;
+use super::http::HttpArgs;
+use crate::location::{Location, LogArgs};
+use crate::output::LogFormat;
+
+/// Print a subscription's records, or pass each to a command or an HTTP endpoint, in order per key
+///
+/// Progress is committed, so the next run continues where this one stopped. Ctrl-C or SIGTERM lets
+/// running commands and requests finish for up to 30 s; a second one ends them. With --until-end, the exit
+/// code is 1 if a key is left blocked.
+///
+/// On Linux, a record that is printed to a pipe is done once it has been read. To survive a crash of
+/// the reader, use --exec.
+///
+/// Records without a key run in order per partition, with PROCESSION_KEY unset. A key that contains
+/// NUL is passed in `hex:` form.
+///
+/// A command has its own process group, so it cannot read the terminal. It does not inherit
+/// the variables of tokens and secrets. On Linux, its children in other process groups are ended with it.
+/// Background processes of a successful command end with the consumer, unless started with `setsid`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession consume data/orders --subscription export --until-end --json
+  procession consume data/orders --subscription billing --park data/parked --exec ./bill.sh
+  procession consume data/orders --subscription billing --http http://localhost:8080/orders
+
+The command of --exec gets the payload on standard input and the key in PROCESSION_KEY.
+Its exit code is the verdict:
+  0         done
+  65        failed permanently
+  69        a dependency is down: opens the circuit breaker, if there is one
+  126, 127  the command cannot be run: the consumer stops, and the record is not parked
+  other     failed; retried with backoff, up to --attempts
+
+The endpoint of --http gets the payload as the body and the key in ce-partitionkey.
+Its response is the verdict:
+  2xx                               done
+  429, 503 with Retry-After         requests wait; no attempt is spent
+  3xx, 401, 403, 405, 410, refused  an outage: probed until it ends; no attempt is spent
+  404, 408, 409, 5xx, broken        failed; retried with backoff, up to --attempts
+  other 4xx                         failed permanently")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(super) log: LogArgs,
+    /// The subscription; on Kafka, the consumer group. A new one starts at the earliest record
+    #[arg(long, value_name = "NAME")]
+    pub(super) subscription: String,
+    /// The name under which `status` and `explain` show this member [default: HOST:PID]
+    #[arg(long, value_name = "NAME")]
+    pub(super) member_name: Option<String>,
+    /// Stop after the records that the log has now
+    #[arg(long)]
+    pub(super) until_end: bool,
+    /// Run this shell command for each record instead of printing it
+    #[arg(long, value_name = "CMD", group = "handler", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) exec: Option<String>,
+    /// Read retries, failure policies, the ordering key, tenants and limits from this TOML file; options override it
+    #[arg(long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    /// How many keys are handled at once [default: 64 with --http, 16 with --exec, otherwise 1]
+    #[arg(long, value_name = "N")]
+    pub(super) concurrency: Option<NonZeroU16>,
+    /// End a command or request that has run for this long, such as 30s, 500ms or 5m; it counts as failed [default: no limit]
+    ///
+    /// An endpoint may still carry out such a request, so it must check ce-fencingtoken.
+    #[arg(long, value_name = "TIME", requires = "handler", value_parser = duration)]
+    pub(super) timeout: Option<Duration>,
+    /// How long a shutdown or a handoff of partitions waits for running commands and requests [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(super) drain_within: Option<Duration>,
+    /// How often a failing record is tried [default: 8]
+    #[arg(long, value_name = "N")]
+    pub(super) attempts: Option<NonZeroU32>,
+    /// Spend no attempts while many keys fail, so that an outage parks nothing [default with --http]
+    #[arg(long, requires = "handler")]
+    pub(super) circuit_breaker: bool,
+    /// Move a failed record and the later ones of its key to this log, instead of stopping
+    #[arg(long, value_name = "LOG", value_parser = Location::parser())]
+    pub(super) park: Option<Location>,
+    /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run
+    #[arg(long)]
+    pub(super) abandon_letters: bool,
+    /// The format of the messages on standard error
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    pub(super) log_format: LogFormat,
+    #[command(flatten)]
+    pub(super) http: HttpArgs,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
+}
+
+/// A number without a unit is in seconds.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let units = [("ms", 0.001), ("s", 1.0), ("min", 60.0), ("m", 60.0), ("h", 3600.0), ("", 1.0)];
+    let seconds = units.iter().find_map(|(unit, seconds)| {
+        Some(text.strip_suffix(*unit)?.trim().parse::<f64>().ok()? * seconds)
+    });
+    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration
+        .filter(|it| !it.is_zero())
+        .ok_or("expected a time above zero, such as 30s, 500ms or 5m")
+}

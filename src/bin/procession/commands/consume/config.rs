@@ -1,0 +1,157 @@
+//! `--config`: the library's `ConsumerSettings`, and the settings that a Rust program would have in its code.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::num::NonZeroU16;
+use std::path::Path;
+use std::time::Duration;
+
+use procession::ConsumerSettings;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use toml::Spanned;
+use toml::de::DeTable;
+
+use crate::error::CliError;
+use crate::location::Location;
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The keys of [`Config`] that `ConsumerSettings` must not get. The handlers apply `turn_timeout` themselves, to end a
+/// command and to send the deadline of a request.
+const OWN_KEYS: [&str; 10] = [
+    "concurrency",
+    "controls",
+    "on_exhausted",
+    "on_permanent",
+    "ordering_header",
+    "progress_overflow",
+    "record_headers",
+    "tenant_separator",
+    "turn_timeout",
+    "workers",
+];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Config {
+    #[serde(skip)]
+    pub(super) settings: ConsumerSettings,
+    pub(super) concurrency: Option<NonZeroU16>,
+    pub(super) workers: Option<NonZeroU16>,
+    #[serde(deserialize_with = "timeout")]
+    pub(super) turn_timeout: Option<Duration>,
+    pub(super) on_exhausted: Option<PolicyName>,
+    pub(super) on_permanent: Option<PolicyName>,
+    pub(super) controls: Option<Location>,
+    pub(super) progress_overflow: Option<Location>,
+    #[serde(deserialize_with = "name")]
+    pub(super) ordering_header: Option<String>,
+    #[serde(deserialize_with = "name")]
+    pub(super) tenant_separator: Option<String>,
+    pub(super) record_headers: Option<Vec<String>>,
+}
+
+/// A `Policy` whose log is not open yet.
+#[derive(Clone, Debug)]
+pub(super) enum PolicyName {
+    Stop,
+    Block,
+    Skip,
+    Park(Location),
+    Cascade(Location),
+    DeadLetter(Location),
+}
+
+impl PolicyName {
+    pub(super) const fn park_log(&self) -> Option<&Location> {
+        match self {
+            Self::Park(log) => Some(log),
+            _ => None,
+        }
+    }
+}
+
+impl Config {
+    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
+        let failed = |cause: String| format!("cannot read {}: {cause}", path.display());
+        let text = File::open(path).and_then(|it| io::read_to_string(it.take(FILE_BYTES_MAX + 1)));
+        let text = text.map_err(|e| failed(e.to_string()))?;
+        if text.len() as u64 > FILE_BYTES_MAX {
+            return Err(failed(format!("it is longer than {FILE_BYTES_MAX} bytes")).into());
+        }
+        Self::parse(&text).map_err(|error| failed(describe(&error, &text)).into())
+    }
+
+    /// Splits the parsed table, because `#[serde(flatten)]` loses both the line numbers and the unknown keys.
+    fn parse(text: &str) -> Result<Self, toml::de::Error> {
+        let table = DeTable::parse(text)?;
+        let span = table.span();
+        let (own, library): (DeTable<'_>, DeTable<'_>) = table
+            .into_inner()
+            .into_iter()
+            .partition(|(key, _)| OWN_KEYS.contains(&&**key.get_ref()));
+        let from = |table| toml::Deserializer::from(Spanned::new(span.clone(), table));
+        let settings = ConsumerSettings::deserialize(from(library))?;
+        Ok(Self { settings, ..Self::deserialize(from(own))? })
+    }
+}
+
+/// Omits the text of the line and any URL, which may have a password.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    let parts = error.message().split_inclusive(['"', '`']);
+    let is_secret = |part: &str| {
+        part.contains("://") && part.contains(['@', '?']) && !part.starts_with("expected")
+    };
+    let mut message: String = parts.map(|it| if is_secret(it) { "…\"" } else { it }).collect();
+    if message.starts_with("unknown field") && message.contains("`commit_every`") {
+        for key in OWN_KEYS.map(|key| format!("`{key}`")) {
+            if !message.contains(&key) {
+                message = format!("{message}, {key}");
+            }
+        }
+    }
+    match error.span().and_then(|span| text.get(..span.start)) {
+        Some(before) => format!("line {}: {message}", before.matches('\n').count() + 1),
+        None => message,
+    }
+}
+
+impl<'de> Deserialize<'de> for PolicyName {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let value = serde_json::Value::deserialize(from)?;
+        let entry = value.as_object().filter(|it| it.len() == 1).and_then(|it| it.iter().next());
+        let log = |log| Location::deserialize(log).map_err(D::Error::custom);
+        match (value.as_str(), entry.map(|(name, log)| (name.as_str(), log))) {
+            (Some("stop"), _) => Ok(Self::Stop),
+            (Some("block"), _) => Ok(Self::Block),
+            (Some("skip"), _) => Ok(Self::Skip),
+            (_, Some(("park", at))) => log(at).map(Self::Park),
+            (_, Some(("cascade", at))) => log(at).map(Self::Cascade),
+            (_, Some(("dead_letter", at))) => log(at).map(Self::DeadLetter),
+            _ => Err(D::Error::custom(
+                r#"expected "stop", "block", "skip", { park = "LOG" }, { cascade = "LOG" } or { dead_letter = "LOG" }"#,
+            )),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Location {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::parse(String::deserialize(from)?.as_ref()).map_err(D::Error::custom)
+    }
+}
+
+fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    let limit = humantime::parse_duration(&String::deserialize(from)?).ok();
+    let invalid =
+        || D::Error::custom(r#"expected a duration above zero, such as "250ms" or "30s""#);
+    limit.filter(|it| !it.is_zero()).map(Some).ok_or_else(invalid)
+}
+
+fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    let text = String::deserialize(from)?;
+    match text.len() {
+        1..=200 => Ok(Some(text)),
+        _ => Err(D::Error::custom("expected 1 to 200 bytes")),
+    }
+}

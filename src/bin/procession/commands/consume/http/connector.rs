@@ -1,0 +1,101 @@
+//! Opens connections to the endpoint. Proxy variables are ignored.
+
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt};
+use hyper::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use procession::BoxError;
+use tower_service::Service;
+
+use super::url::Url;
+use crate::error::CliError;
+
+/// Requests have no timeout by default, so only TCP's keepalive notices a host that is gone.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
+
+#[cfg(feature = "http-tls")]
+type Transport = hyper_rustls::HttpsConnector<HttpConnector>;
+#[cfg(not(feature = "http-tls"))]
+type Transport = HttpConnector;
+type Connection = <Transport as Service<Uri>>::Response;
+
+/// Limits the time of the name lookup, the connection and the TLS handshake together.
+#[derive(Clone)]
+pub(super) struct Connector {
+    transport: Transport,
+    limit: Duration,
+}
+
+impl Connector {
+    pub(super) fn new(url: &Url, limit: Duration) -> Result<Self, CliError> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(!url.is_https());
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(KEEPALIVE_AFTER));
+        tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
+        tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
+        let transport = transport(url, tcp).map_err(|e| format!("cannot use {url}: {e}"))?;
+        Ok(Self { transport, limit })
+    }
+
+    pub(super) fn connect(&self, uri: Uri) -> BoxFuture<'static, Result<Connection, BoxError>> {
+        let Self { mut transport, limit } = self.clone();
+        async move {
+            std::future::poll_fn(|cx| transport.poll_ready(cx)).await?;
+            let connected = tokio::time::timeout(limit, transport.call(uri)).await;
+            let connection = connected.map_err(|_| format!("no connection within {limit:?}"))??;
+            Ok(connection)
+        }
+        .boxed()
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = Connection;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Connection, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        self.connect(uri)
+    }
+}
+
+#[cfg(feature = "http-tls")]
+fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
+    use hyper_rustls::ConfigBuilderExt;
+    use rustls::{ClientConfig, RootCertStore};
+
+    #[allow(
+        deprecated,
+        reason = "it lacks post-quantum key exchange, but `postgres-tls` builds it anyway"
+    )]
+    let provider = rustls::crypto::ring::default_provider().into();
+    let tls =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let tls = match url.is_https() {
+        true => tls.with_native_roots().map_err(|e| {
+            format!("{e}; install the system's root certificates, or set SSL_CERT_FILE")
+        })?,
+        // Plain HTTP must work in an image that has no certificates.
+        false => tls.with_root_certificates(RootCertStore::empty()),
+    };
+    Ok((tcp, tls.with_no_client_auth()).into())
+}
+
+#[cfg(not(feature = "http-tls"))]
+fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
+    match url.is_https() {
+        true => {
+            Err("this build of the CLI has no TLS; install it with `--features http-tls`".into())
+        }
+        false => Ok(tcp),
+    }
+}

@@ -1,0 +1,96 @@
+//! `--http`: posts each record to an endpoint, and takes the response as the verdict.
+
+mod connector;
+mod credentials;
+mod endpoint;
+mod event;
+mod response;
+mod url;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession::{Consumer, Error, Summary, Tokio};
+use tokio::runtime::{self, Runtime};
+
+use self::credentials::Credentials;
+pub(super) use self::credentials::{SECRET_VARIABLE, TOKEN_VARIABLE};
+pub(super) use self::endpoint::Endpoint;
+use self::event::Events;
+use self::url::Url;
+use crate::error::CliError;
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "HTTP endpoint")]
+pub(super) struct HttpArgs {
+    /// POST each record to this URL as a CloudEvent, instead of printing it
+    ///
+    /// The consumer joins its subscription once the endpoint accepts connections.
+    #[arg(long, value_name = "URL", group = "handler", value_parser = Url::parse)]
+    http: Option<Url>,
+    /// Read a bearer token from this file instead of PROCESSION_HTTP_TOKEN
+    #[arg(long, value_name = "FILE", requires = "http", conflicts_with = "exec")]
+    http_token_file: Option<PathBuf>,
+    /// Read Standard Webhooks signing secrets from this file instead of PROCESSION_HTTP_SECRET
+    #[arg(long, value_name = "FILE", requires = "http", conflicts_with = "exec")]
+    http_secret_file: Option<PathBuf>,
+}
+
+/// What the command line and the configuration file say about requests.
+#[derive(Debug)]
+pub(super) struct HttpSettings<'a> {
+    pub(super) subscription: &'a str,
+    pub(super) timeout: Option<Duration>,
+    /// The record headers to send; all if `None`.
+    pub(super) record_headers: Option<Vec<String>>,
+    pub(super) threads: usize,
+}
+
+impl HttpArgs {
+    /// `None` without `--http`. Does not connect.
+    pub(super) fn open(&self, settings: HttpSettings<'_>) -> Result<Option<Push>, CliError> {
+        let Some(url) = self.http.clone() else { return Ok(None) };
+        let HttpSettings { subscription, timeout, record_headers, threads } = settings;
+        let credentials =
+            Credentials::read(self.http_token_file.as_deref(), self.http_secret_file.as_deref())?;
+        let endpoint =
+            Endpoint::new(url, Events::new(subscription, record_headers), credentials, timeout)?;
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
+            .enable_all()
+            .build()
+            .map_err(|e| format!("cannot start the HTTP client: {e}"))?;
+        Ok(Some(Push { runtime, endpoint: Arc::new(endpoint) }))
+    }
+}
+
+/// The endpoint, and the threads that call it.
+pub(super) struct Push {
+    runtime: Runtime,
+    endpoint: Arc<Endpoint>,
+}
+
+impl Push {
+    /// For the consumer's workers, whose requests need tokio.
+    pub(super) fn runtime(&self) -> Tokio {
+        Tokio::from(self.runtime.handle().clone())
+    }
+
+    pub(super) fn endpoint(&self) -> Arc<Endpoint> {
+        Arc::clone(&self.endpoint)
+    }
+
+    /// Waits for the endpoint first: a member that cannot deliver would only take partitions from those that can.
+    pub(super) async fn run(self, consumer: Consumer) -> Result<Summary, Error> {
+        let Self { runtime, endpoint } = self;
+        let started = runtime.spawn(Arc::clone(&endpoint).start()).await;
+        let result = match started.expect("the task neither panics nor is aborted") {
+            true => consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await,
+            false => Ok(Summary::default()),
+        };
+        // A name lookup cannot be cancelled.
+        runtime.shutdown_background();
+        result
+    }
+}

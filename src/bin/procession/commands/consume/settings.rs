@@ -1,0 +1,94 @@
+//! Sets up the consumer from the defaults, the configuration file and the options, in that order.
+
+use procession::{AbsentKey, CircuitBreaker, Class, ConsumerBuilder, GroupKey};
+use serde_json::json;
+
+use super::args::Args;
+use super::config::Config;
+use super::logs::Logs;
+use crate::error::CliError;
+
+/// The threads that send requests. One saturates most endpoints, and wakes no other.
+pub(super) fn workers(config: &Config) -> usize {
+    config.workers.map_or(1, u16::from).into()
+}
+
+/// Call it before [`apply`], so that the file can turn the breaker off.
+pub(super) fn for_http(
+    builder: ConsumerBuilder,
+    config: &Config,
+    concurrency: usize,
+) -> ConsumerBuilder {
+    builder
+        .concurrency(concurrency)
+        .workers(workers(config))
+        .circuit_breaker(CircuitBreaker::default())
+}
+
+pub(super) async fn apply(
+    builder: ConsumerBuilder,
+    args: &Args,
+    config: &Config,
+    logs: &mut Logs<'_>,
+) -> Result<ConsumerBuilder, CliError> {
+    let mut builder = with_keys(builder.settings(&config.settings), config);
+    if let Some(name) = &config.on_exhausted {
+        let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
+        builder = builder.on_exhausted(logs.policy(name, setting).await?);
+    }
+    if let Some(name) = &config.on_permanent {
+        let policy = logs.policy(name, "`on_permanent`").await?;
+        builder = builder
+            .on_exhausted_of(Class::Permanent, policy.clone())
+            .on_exhausted_of(Class::Corrupt, policy);
+    }
+    if let Some(location) = &config.progress_overflow {
+        builder = builder.progress_overflow(logs.other(location, "`progress_overflow`").await?);
+    }
+    if let Some(location) = &config.controls {
+        builder = builder.controls(logs.other(location, "`controls`").await?);
+    }
+    Ok(with_options(builder, args))
+}
+
+fn with_keys(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
+    builder = match &config.ordering_header {
+        // The entity of a record without the header is unknown, so the policy applies to it.
+        Some(header) => builder.ordering_header(header),
+        None => builder.absent_key(AbsentKey::Serial),
+    };
+    if let Some(separator) = config.tenant_separator.clone() {
+        builder = builder.tenant(format!("before:{separator}"), move |key| {
+            let key: &[u8] = key.as_ref();
+            let end = key.windows(separator.len()).position(|it| it == separator.as_bytes())?;
+            Some(GroupKey::from(key[..end].to_vec()))
+        });
+    }
+    // The names of these functions contain all that their results depend on.
+    match config.ordering_header.is_some() || config.tenant_separator.is_some() {
+        true => builder.trust_function_names(),
+        false => builder,
+    }
+}
+
+fn with_options(mut builder: ConsumerBuilder, args: &Args) -> ConsumerBuilder {
+    // As settings, these keep the backoff and the details of the breaker that the file has set.
+    let settings = json!({
+        "retry_attempts": args.attempts,
+        "circuit_breaker": args.circuit_breaker.then_some(true),
+    });
+    builder = builder.settings(&serde_json::from_value(settings).expect("the keys are valid"));
+    if args.until_end {
+        builder = builder.until_end();
+    }
+    if let Some(name) = &args.member_name {
+        builder = builder.member_name(name);
+    }
+    if args.abandon_letters {
+        builder = builder.abandon_letters();
+    }
+    if let Some(limit) = args.drain_within {
+        builder = builder.drain_within(limit);
+    }
+    builder
+}
