@@ -1,0 +1,88 @@
+# A service with `procession consume --http` beside it, scaled by KEDA; see docs/http.md. Needs Kubernetes 1.29.
+# Replace the images and the addresses, and create the secret `billing-procession` with the key `admin-token`.
+# Prometheus must load autoscaling.yml, and scrape the port `admin` with that token as its bearer token.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: billing-procession
+data:
+  # Create these topics first, the first two with retention.ms=-1.
+  procession.toml: |
+    concurrency = 64
+    retry_for = "10m"
+    drain_within = "30s"
+    on_exhausted = { park = "kafka://kafka:9092/billing-parked" }
+    controls = "kafka://kafka:9092/billing-controls"
+    progress_overflow = "kafka://kafka:9092/billing-progress"
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: billing
+spec:
+  selector:
+    matchLabels: {app: billing}
+  template:
+    metadata:
+      labels: {app: billing}
+    spec:
+      # Above `drain_within` plus 20 s.
+      terminationGracePeriodSeconds: 60
+      # Kubernetes stops such a container last, so the service still answers while the consumer drains.
+      initContainers:
+        - name: billing
+          image: registry.example.com/billing:1.0
+          restartPolicy: Always
+      containers:
+        - name: procession
+          image: registry.example.com/procession:0.1.0
+          command: [procession, consume, "kafka://kafka:9092/orders"]
+          args:
+            - --subscription=billing
+            - --http=http://localhost:8080/orders
+            - --config=/etc/procession/procession.toml
+            - --admin=0.0.0.0:9464
+            - --log-format=json
+          env:
+            - name: PROCESSION_ADMIN_TOKEN
+              valueFrom:
+                secretKeyRef: {name: billing-procession, key: admin-token}
+          ports:
+            - {name: admin, containerPort: 9464}
+          livenessProbe:
+            httpGet: {path: /health/live, port: admin}
+          readinessProbe:
+            httpGet: {path: /health/ready, port: admin}
+          volumeMounts:
+            - {name: config, mountPath: /etc/procession, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: billing-procession}
+---
+apiVersion: keda.sh/v1alpha1
+kind: ScaledObject
+metadata:
+  name: billing
+spec:
+  scaleTargetRef: {name: billing}
+  # Only a running member reports its load.
+  minReplicaCount: 1
+  # The topic's partition count. Further members would be idle.
+  maxReplicaCount: 12
+  advanced:
+    horizontalPodAutoscalerConfig:
+      behavior:
+        # Each change moves partitions.
+        scaleDown:
+          stabilizationWindowSeconds: 600
+          policies:
+            - {type: Pods, value: 1, periodSeconds: 120}
+  triggers:
+    - type: prometheus
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus:9090
+        query: procession:replicas:wanted{messaging_consumer_group_name="billing"}
+        threshold: "1"
+        # Without data, keep the current number.
+        ignoreNullValues: "false"
