@@ -8,6 +8,8 @@ from pathlib import Path
 from .cases import (
     BASELINE,
     BENCHMARKS,
+    CLI,
+    HTTP_BENCH,
     POSTGRES_BENCH,
     SHARING_BENCH,
     SQL_BENCH,
@@ -24,7 +26,8 @@ BASELINE_SOURCE = TARGET / BASELINE
 
 # The workspace and the binary of each program. Two of them share one build of librdkafka.
 PROGRAMS = {
-    **{name: (BENCHES, name) for name in (BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH)},
+    **{name: (BENCHES, name) for name in (BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH, HTTP_BENCH)},
+    CLI: (ROOT, CLI),
     BASELINE_BENCHMARKS: (BASELINE_SOURCE / "benches", BENCHMARKS),
     "pcbench": (KAFKA / "procession", "pcbench"),
     "kafka-arm": (KAFKA / "procession", "kafka-arm"),
@@ -39,6 +42,7 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
     arms = {arm for case in kafka for arm in case.peers if peers}
     needed = {case.program for case in cases if isinstance(case, LocalCase | PostgresCase)}
     needed |= {BASELINE_BENCHMARKS for variant in variants if variant.baseline}
+    needed |= {CLI} if HTTP_BENCH in needed else set()
     needed |= {"pcbench", "kafka-arm"} if kafka else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
     tools = ["java", "mvn", "time"] if kafka else []
@@ -66,6 +70,7 @@ def build(name: str, needed: set[str], folder: Path) -> None:
     # Selecting the packages together gives their dependencies the same features, so those are built once.
     packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
     packages += [f"-p{other}" for other in needed if PROGRAMS[other][0] == workspace == BENCHES]
+    packages += ["-p", CLI, "--features", "cli"] if name == CLI else []
     cargo = ["cargo", "build", "--release", *packages, "--bin", binary, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 BASELINE = "9b11103"
 
 BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH = "procession-benches", "postgres-bench", "sql-bench", "sharing-bench"
+HTTP_BENCH, CLI = "http-bench", "procession"
 
 # The heading of each figure, by its key in the benchmarks' output.
 HEADINGS = {
@@ -198,6 +199,9 @@ LOCAL = [
         "sharing-takeover", "The primary is killed", "sharing", ("takeover_ms",),
         "takeover", "370000", "2000", program=SHARING_BENCH,
     ),
+    LocalCase("http-0ms", "No work", "http", RATE, "rate 0", "300000", "2000", program=HTTP_BENCH),
+    LocalCase("http-10ms", "10 ms", "http", RATE, "rate 10", "30000", "2000", program=HTTP_BENCH),
+    LocalCase("http-memory", "1,000,000 waiting", "http", ("rss_mb",), "memory", "1000000", "5000", program=HTTP_BENCH),
 ]
 
 OURS, SLOTS, BARE = "procession", "procession-slots", "rust-drain"

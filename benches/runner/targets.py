@@ -137,6 +137,9 @@ TARGETS = [
         )
     ),
     rate("A shared handle in the primary", 0.9, "sharing-send", "primary", "unshared"),
+    rate("HTTP push, no work", 0.8, "http-0ms", OURS, "bare", "a bare client loop"),
+    rate("HTTP push, 10 ms", 0.9, "http-10ms", OURS, "ideal", "the ideal"),
+    Target("HTTP push, 1,000,000 waiting", "Peak RSS, MiB", 100, "http-memory", ("1000000-keys", "rss_mb"), is_upper_limit=True),
     rate("Kafka, exactly once", 0.9, "kafka-exactly-once", EXACTLY_ONCE, OURS, "no outputs"),
     rate("Kafka, exactly once", 5, "kafka-exactly-once", EXACTLY_ONCE, TRANSACTIONAL),
     rate("Inbox, group commit", 2, "sql-inbox", "group-commit", "bare", "the transaction without it"),
