@@ -1,5 +1,7 @@
 //! The `procession` CLI: its output, its effect on the next run, and its errors.
 
+mod selections;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
