@@ -616,7 +616,7 @@ impl Letters {
                 let index = indexes.by_origin.entry(key).or_insert_with_key(new_index);
                 match control {
                     ControlRecord::Claimed { epoch } => {
-                        indexes.functions.note(&index.key, epoch, &stored)
+                        indexes.functions.note(&index.key, epoch, &stored);
                     }
                     ControlRecord::Snapshot { from, epoch } if is_release(&stored) => {
                         indexes.functions.note(&index.key, epoch, &stored);

@@ -77,7 +77,7 @@ impl Needed {
             match control {
                 ControlRecord::Claimed { epoch } => origin.epoch = origin.epoch.max(Some(epoch)),
                 ControlRecord::Snapshot { from, .. } if is_release(stored) => {
-                    origin.from = origin.from.max(from)
+                    origin.from = origin.from.max(from);
                 }
                 _ => {}
             }

@@ -1,6 +1,5 @@
-//! Decides which segments to delete, and reports what pins the others. Only `letters` uses the disk.
+//! Decides which segments to delete, and reports what pins the others. Nothing here uses the disk.
 
-pub(crate) mod letters;
 #[cfg(unix)]
 mod line;
 pub(crate) mod monitor;
