@@ -1,5 +1,7 @@
 //! `procession admin`, against real admin servers and servers with fixed answers.
 
+mod tenants;
+
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +11,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use procession::admin::{Admin, AdminServer};
-use procession::{Failure, FileLog, Handle, Policy, Record, Turn};
+use procession::{ConsumerBuilder, Failure, FileLog, Handle, Policy, Record, Turn};
 use serde_json::{Value, json};
 
 use crate::support::{Folder, wait_until};
@@ -25,7 +27,10 @@ struct Replica {
 
 impl Replica {
     fn start(log: &FileLog, name: &str) -> Self {
-        let builder = log.subscribe("billing").member_name(name).on_exhausted(Policy::Block);
+        Self::run(log.subscribe("billing").member_name(name).on_exhausted(Policy::Block))
+    }
+
+    fn run(builder: ConsumerBuilder) -> Self {
         let consumer = builder.drain_within(Duration::from_millis(100)).build().unwrap();
         let handle = consumer.handle();
         let server = Admin::new(handle.clone()).token("secret").serve("127.0.0.1:0").unwrap();

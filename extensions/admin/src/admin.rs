@@ -119,8 +119,9 @@ impl Admin {
     /// # }
     /// ```
     ///
-    /// A key or tenant that is paused through the API is paused in all replicas, and stays so as long as one of them
-    /// runs. **Call [`serve`](Self::serve) or `router` before running the consumers:** they block until they have
+    /// Without a log for [controls](procession_core::ConsumerBuilder::controls), a key or tenant that is paused through
+    /// the API stays paused in all replicas as long as one of them runs.
+    /// **Call [`serve`](Self::serve) or `router` before running the consumers:** they block until they have
     /// learned these pauses. That takes one request, or up to 7 s if the peers are slow or cannot be resolved.
     ///
     /// The token goes only to these peers, without TLS, and never through a proxy or a redirect. A forwarded request

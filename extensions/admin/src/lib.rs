@@ -20,8 +20,8 @@
 //! | `GET /health/live`, `/health/ready` | 200, or 503 with the reasons |
 //! | `GET /metrics` | The Prometheus text format |
 //! | `GET /api/subscription`, `/api/status` | The state of all replicas, and of this one |
-//! | `GET /api/explain`, `/api/dead-letters` | The state of one key, and the dead letters |
-//! | `POST /api/pause`, `/api/resume`, `/api/release`, `/api/redrive`, `/api/discard` | Actions, which need the token |
+//! | `GET /api/explain`, `/api/tenant`, `/api/dead-letters` | The state of one key or tenant, and the dead letters |
+//! | `POST /api/pause`, `/api/resume`, `/api/limit`, `/api/release`, `/api/redrive`, `/api/discard` | Actions, which need the token |
 //! | `POST /api/seek`, `/api/skip` | Move the subscription, or skip one record. They need the token |
 //! | `GET /api/outbox`, `POST /api/outbox/retry`, `/api/outbox/discard` | Outboxes and version buffers |
 //! | `GET /api/timers`, `POST /api/timers/cancel` | The timers of the outboxes |
@@ -40,33 +40,44 @@
 //!   `Admin::metrics`.
 //! - `/api/status` returns the status, and the names of all `consumers`.
 //! - `/api/subscription` returns the same fields for all [replicas](#replicas): counts are summed,
-//!   and lists are joined. Groups and partitions have an `owner`, and health problems a `member`.
+//!   and lists are joined. Limits are not summed; a tenant has `limits_differ` if its members
+//!   disagree. Groups and partitions have an `owner`, and health problems a `member`.
 //!   A partition whose owner did not answer has `known: false`, and no figures.
 //! - `/api/explain` takes `key`, and returns the key's `groups` with their state. `payload=true`
 //!   adds the first 64 KiB of the head record's payload.
-//! - `/api/dead-letters` takes `limit` (default 100), and returns the `groups` that have dead
-//!   letters, parked ones first, and their `total`. It reads the whole dead-letter log.
+//! - `/api/tenant` takes `tenant` (or `tenant_hex`), and returns its status in all replicas, its
+//!   `stored_limits` and the totals of its `letters`. `known` is false if it has no records, dead letters,
+//!   pause or limits of its own. Any request with a `tenant` gets a 400 if the consumer has none.
+//! - `/api/dead-letters` takes `limit` (default 100), `key` and `tenant`. It returns the `groups` that
+//!   have dead letters, parked ones first, their `total` and their `dead_letters`. `tenants` has
+//!   these counts for up to 100 tenants, whatever the request selects. It reads the whole dead-letter log.
 //!
 //! # Actions
-//! All actions but a seek are safe to repeat.
+//! All actions but a seek are safe to repeat. An answer may have `notes` to show to the operator.
 //!
-//! - `/api/pause` and `/api/resume` apply to the whole consumer, to a `key`, to a `tenant`
-//!   (or `tenant_hex`; the status is 400 if the consumer has no tenants), or to a `partition`
-//!   (with `log` if there are several), and return `changed`. Without [peers](#replicas), a pause
-//!   affects only this member, and ends with its process.
+//! - `/api/pause` and `/api/resume` apply to the whole consumer, to a `key`, to a `tenant`, or to a
+//!   `partition` (with `log` if there are several), and return `changed`. That of a key or tenant is
+//!   `stored` for all replicas if the consumer has a log for controls. Any other pause affects only
+//!   this member and its [peers](#replicas). A tenant that is not `known` is paused too.
+//! - `/api/limit` takes `tenant`, and any of `turns_per_second`, `shared`, `burst`, `concurrency` and
+//!   `weight`. It stores them, keeps the other stored values unless `reset=true`, and returns
+//!   `changed` and the resulting `limits`. The status is 409 without a log for controls, and 404 for
+//!   an unknown tenant without `force=true`.
 //! - `/api/release` takes `key`, retries a blocked group, and returns `changed`. With
 //!   `reorder=true`, the newer records of a parked or cascading group overtake its dead letters.
-//! - `/api/redrive` and `/api/discard` take `key`, `keyless=true` or `all=true`, and optionally
-//!   `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
+//! - `/api/redrive` and `/api/discard` take `key`, `tenant`, `keyless=true` or `all=true`, and
+//!   optionally `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
 //!   and the partition's owner then carries it out. Records that are sent after a discard or
-//!   release run.
+//!   release run. With `key` and `newest=true`, a redrive runs only the newest letter, and returns
+//!   how many it `dropped`.
 //! - `/api/seek` takes `to` (`earliest`, `latest`, an offset, a time, or one before now such as
 //!   `-1h`), and optionally `log`, `partition` and `forget=true`. `/api/skip` takes `partition`,
 //!   `offset` and optionally `log`. Both are dry runs without `execute=true`. They return the
 //!   `partitions`, each with `moved` or a `reason`, and cancel turns that run for another 20 s.
 //!
 //! # Replicas
-//! With [`Admin::peers`], `/api/subscription`, `/api/explain` and the actions cover all replicas.
+//! With [`Admin::peers`], `/api/subscription`, `/api/explain`, `/api/tenant` and the actions cover all
+//! replicas.
 //! `local=true` keeps a request in one process. These fields say how far it got:
 //!
 //! | Field | Meaning |
@@ -96,7 +107,8 @@
 //!   the timer was delivered, cancelled or set again.
 //!
 //! # The page
-//! The page shows `/api/subscription`. With worker processes, it also lists the workers and their
+//! The page shows `/api/subscription`, and opens on an overview if there are several consumers.
+//! With worker processes, it also lists the workers and their
 //! leases.
 //!
 //! It loads nothing from elsewhere, and its content security policy forbids parsing any string as
@@ -107,6 +119,7 @@ mod admin;
 mod api;
 mod consumers;
 mod health;
+mod letters;
 mod page;
 mod params;
 mod peers;
@@ -114,6 +127,7 @@ mod prometheus;
 mod refusal;
 mod routes;
 mod server;
+mod tenants;
 
 pub use admin::Admin;
 #[doc(hidden)]

@@ -31,8 +31,20 @@ pub(crate) fn optional_key(
     optional_bytes("key", text, hex)
 }
 
+/// The tenant from the parameters `tenant` and `tenant_hex`.
+pub(crate) fn optional_tenant(
+    text: Option<&str>,
+    hex: Option<&str>,
+) -> Result<Option<GroupKey>, Refusal> {
+    optional_bytes("tenant", text, hex)
+}
+
+pub(crate) fn required_tenant(text: Option<&str>, hex: Option<&str>) -> Result<GroupKey, Refusal> {
+    optional_tenant(text, hex)?.ok_or_else(|| Refusal::bad_request("set `tenant` or `tenant_hex`"))
+}
+
 /// The value from the parameters `name` and `name_hex`.
-pub(super) fn optional_bytes(
+fn optional_bytes(
     name: &str,
     text: Option<&str>,
     hex: Option<&str>,

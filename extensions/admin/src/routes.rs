@@ -16,7 +16,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::access::{Access, Grant};
-use crate::api::{actions, outbox, reads, seek};
+use crate::api::{actions, controls, outbox, reads, seek};
 use crate::peers::{self, Forwarder};
 use crate::prometheus::{self, Render};
 use crate::refusal::Refusal;
@@ -41,6 +41,7 @@ pub(crate) fn router(
         .route("/api/subscription", get(reads::status))
         .route("/api/status", get(reads::status))
         .route("/api/explain", get(reads::explain))
+        .route("/api/tenant", get(reads::tenant))
         .route("/api/dead-letters", get(reads::dead_letters))
         .route_layer(forward.clone())
         .route("/api/pauses", get(peers::list_pauses))
@@ -49,8 +50,9 @@ pub(crate) fn router(
         .route("/api/timers", get(outbox::timers::list).with_state(Arc::clone(&tables)))
         .route_layer(from_fn(guard_read));
     let actions = Router::new()
-        .route("/api/pause", post(actions::pause))
-        .route("/api/resume", post(actions::resume))
+        .route("/api/pause", post(controls::pause))
+        .route("/api/resume", post(controls::resume))
+        .route("/api/limit", post(controls::limit))
         .route("/api/release", post(actions::release))
         .route("/api/redrive", post(actions::redrive))
         .route("/api/discard", post(actions::discard))

@@ -17,6 +17,9 @@
 //! `case-hanging`, whose handler never returns; an application would set `turn_timeout`. For Kafka,
 //! use `--features admin,kafka` and `--log kafka://HOST:PORT/TOPIC`.
 //!
+//! `--webhooks` adds a consumer with tenants. `globex` answers 503 while `DIR/endpoint-down` exists, and its
+//! records are parked after 2 s. `initech` answers 429 while `DIR/endpoint-overloaded` exists.
+//!
 //! For several replicas on Kafka, give each its own `--admin` address, all the addresses as `--peer`,
 //! and the same `PROCESSION_ADMIN_TOKEN`. Start all but one with `--no-traffic`.
 //!
@@ -29,6 +32,7 @@ mod causes;
 mod check;
 mod logs;
 mod traffic;
+mod webhooks;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,6 +48,7 @@ use tracing_subscriber::prelude::*;
 
 use crate::causes::Causes;
 use crate::check::OrderCheck;
+use crate::webhooks::Webhooks;
 
 const SUBSCRIPTION: &str = "archive";
 
@@ -78,6 +83,9 @@ struct Args {
     /// Add a second consumer, `audit`, which has no incidents
     #[arg(long)]
     audit: bool,
+    /// Add a consumer with three tenants, of which this one is down
+    #[arg(long, value_name = "TENANT", num_args = 0..=1, default_missing_value = "globex")]
+    webhooks: Option<String>,
     /// Add a poison record with this key
     #[arg(long, value_name = "KEY")]
     poison: Vec<String>,
@@ -126,11 +134,17 @@ async fn run(args: Args) -> Result<(), BoxError> {
     let audit = logs.audit.map(ConsumerBuilder::build).transpose()?;
     let admin = Admin::new(consumer.handle()).token(&token).peers(&args.peer);
     let admin = audit.iter().fold(admin, |admin, it| admin.consumer(it.handle()));
+    let webhooks = match args.webhooks {
+        Some(failing) => Some(Webhooks::open(&dir, failing).await?),
+        None => None,
+    };
+    let admin = webhooks.iter().fold(admin, |admin, it| admin.consumer(it.handle()));
     // This learns the pauses of the peers, so it precedes running the consumers.
     let server = admin.serve(&args.admin)?;
     if let Some(audit) = audit {
         tokio::spawn(audit.run(|_| async { Ok::<_, BoxError>(()) }));
     }
+    let webhooks = webhooks.map(|it| (it.handle(), tokio::spawn(it.run())));
     println!("admin: {}\ntoken: {token}\nsubscription: {SUBSCRIPTION}", server.url());
     println!("dir: {}\nlog: {}\npark log: {}", dir.display(), logs.names.0, logs.names.1);
 
@@ -158,6 +172,10 @@ async fn run(args: Args) -> Result<(), BoxError> {
     let summary = consumer.run(handler).await?;
     sending.abort();
     sending.await.unwrap_or(Ok(()))?;
+    if let Some((handle, running)) = webhooks {
+        handle.request_shutdown();
+        running.await??;
+    }
 
     let order = check.totals();
     println!("{order} parked={} redriven={}", summary.records_parked, summary.records_redriven);

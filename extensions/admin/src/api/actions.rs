@@ -1,140 +1,25 @@
-//! The routes that change a consumer or its dead letters. Each is safe to repeat.
+//! The routes that release keys, and run or drop dead letters. Each is safe to repeat.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use procession_core::{Error, ErrorKind, GroupKey, GroupLetters, Handle, Letters, PartitionStatus};
+use procession_core::{Error, GroupLetters, Letters};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::letters::{self, require_running};
 use crate::consumers::Consumers;
-use crate::params::{Params, optional_bytes, optional_key, required_key};
-use crate::peers::{Forwarded, Kind, SharedPauses, Stamp, Target};
+use crate::params::{Params, optional_key, optional_tenant, required_key};
+use crate::peers::Forwarded;
 use crate::refusal::Refusal;
+use crate::{letters, tenants};
 
 type Answer = Result<Json<Value>, Refusal>;
 
 const COMMANDS_IN_FLIGHT: usize = 256;
-
-/// Selects a key, a tenant, a partition or, with none of them, the whole consumer.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PauseParams {
-    consumer: Option<String>,
-    key: Option<String>,
-    key_hex: Option<String>,
-    tenant: Option<String>,
-    tenant_hex: Option<String>,
-    partition: Option<u32>,
-    log: Option<String>,
-}
-
-pub(crate) async fn pause(
-    State(consumers): State<Arc<Consumers>>,
-    Extension(shared): Extension<Arc<SharedPauses>>,
-    forwarded: Option<Extension<Forwarded>>,
-    Params(params): Params<PauseParams>,
-) -> Answer {
-    set_paused(&consumers, &shared, forwarded.as_deref(), &params, true).await
-}
-
-pub(crate) async fn resume(
-    State(consumers): State<Arc<Consumers>>,
-    Extension(shared): Extension<Arc<SharedPauses>>,
-    forwarded: Option<Extension<Forwarded>>,
-    Params(params): Params<PauseParams>,
-) -> Answer {
-    set_paused(&consumers, &shared, forwarded.as_deref(), &params, false).await
-}
-
-async fn set_paused(
-    consumers: &Consumers,
-    shared: &SharedPauses,
-    forwarded: Option<&Forwarded>,
-    params: &PauseParams,
-    paused: bool,
-) -> Answer {
-    let handle = consumers.select(params.consumer.as_deref())?;
-    let target = pause_target(handle, params).await?;
-    let apply = || match (&target, paused) {
-        (PauseTarget::Consumer, true) => Ok(handle.pause()),
-        (PauseTarget::Consumer, false) => Ok(handle.resume()),
-        (PauseTarget::Partition(it), true) if it.draining && forwarded.is_some() => {
-            let message = "the partition is moving to another member; repeat the request";
-            Err(Refusal::new(StatusCode::CONFLICT, message))
-        }
-        (PauseTarget::Partition(it), true) => Ok(handle.pause_partition(it.partition)),
-        (PauseTarget::Partition(it), false) => Ok(handle.resume_partition(it.partition)),
-        (PauseTarget::Named(kind, name), _) => {
-            kind.set_paused(handle, name.clone(), paused).map_err(tenant_refusal)
-        }
-    };
-    let changed = match (&target, forwarded.and_then(|it| it.version)) {
-        (PauseTarget::Named(kind, name), Some(version)) => {
-            let consumer = params.consumer.as_deref().unwrap_or_else(|| handle.subscription());
-            let (consumer, name) = (consumer.to_owned(), name.as_bytes().to_vec());
-            shared.set(&Target { consumer, kind: *kind, name }, Stamp { version, paused }, apply)?
-        }
-        _ => apply()?,
-    };
-    Ok(Json(json!({"changed": changed})))
-}
-
-enum PauseTarget {
-    Consumer,
-    Partition(Box<PartitionStatus>),
-    Named(Kind, GroupKey),
-}
-
-/// Repeating the request does not help if the consumer has no tenants.
-fn tenant_refusal(error: Error) -> Refusal {
-    match error.kind() {
-        ErrorKind::Config => Refusal::bad_request(error.to_string()),
-        _ => error.into(),
-    }
-}
-
-async fn pause_target(handle: &Handle, params: &PauseParams) -> Result<PauseTarget, Refusal> {
-    require_running(handle)?;
-    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    let tenant = optional_bytes("tenant", params.tenant.as_deref(), params.tenant_hex.as_deref())?;
-    match (key, tenant, params.partition, params.log.as_deref()) {
-        (None, None, None, None) => Ok(PauseTarget::Consumer),
-        (Some(key), None, None, None) => Ok(PauseTarget::Named(Kind::Key, key)),
-        (None, Some(name), None, None) => Ok(PauseTarget::Named(Kind::Tenant, name)),
-        (None, None, Some(number), log) => {
-            owned_partition(handle, number, log).await.map(PauseTarget::Partition)
-        }
-        _ => Err(Refusal::bad_request(
-            "set either a key, a tenant, or `partition` with an optional `log`",
-        )),
-    }
-}
-
-async fn owned_partition(
-    handle: &Handle,
-    number: u32,
-    log: Option<&str>,
-) -> Result<Box<PartitionStatus>, Refusal> {
-    let mut owned = handle.status().await.partitions;
-    owned.retain(|it| it.partition.number() == number && log.is_none_or(|log| it.log == log));
-    match &owned[..] {
-        [only] => Ok(Box::new(only.clone())),
-        [] => Err(Refusal::new(
-            StatusCode::NOT_FOUND,
-            format!(
-                "this member does not own partition {number}; /api/subscription lists the owners"
-            ),
-        )),
-        _ => {
-            Err(Refusal::bad_request(format!("several logs have a partition {number}; set `log`")))
-        }
-    }
-}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -173,32 +58,62 @@ pub(crate) async fn release(
     Ok(Json(json!({"changed": !held.is_empty()})))
 }
 
-/// Selects the dead letters of a key, of the records without a key, or of all groups.
+/// Selects the dead letters of a key, of a tenant, of the records without a key, or of all groups.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LettersParams {
     consumer: Option<String>,
     key: Option<String>,
     key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
     #[serde(default)]
     keyless: bool,
     #[serde(default)]
     all: bool,
     partition: Option<u32>,
+    /// Drops the older letters of a key, and redrives the newest.
+    #[serde(default)]
+    newest: bool,
 }
 
 pub(crate) async fn redrive(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
+    if params.newest && params.key.is_none() && params.key_hex.is_none() {
+        return Err(Refusal::bad_request("`newest=true` drops records, so it needs a `key`"));
+    }
     let selected = select_letters(&consumers, &params).await?;
+    if params.newest {
+        return redrive_newest(selected).await;
+    }
     command_each(selected, |log, entry| async move { log.redrive(&entry).await }).await
+}
+
+async fn redrive_newest(mut selected: Vec<(Letters, GroupLetters)>) -> Answer {
+    // One command covers all partitions of a source log.
+    let mut sources = HashSet::new();
+    selected.retain(|(_, it)| it.kind.holds() && sources.insert(it.origin.log));
+    if selected.is_empty() {
+        let message = "the key is neither parked nor cascading, so its newer records may have run; \
+                       redrive or discard all its dead letters";
+        return Err(Refusal::new(StatusCode::CONFLICT, message));
+    }
+    let mut dropped = 0;
+    for (log, entry) in &selected {
+        dropped += log.redrive_newest(entry).await?;
+    }
+    Ok(Json(json!({"groups": selected.len(), "dead_letters": selected.len(), "dropped": dropped})))
 }
 
 pub(crate) async fn discard(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
+    if params.newest {
+        return Err(Refusal::bad_request("`newest=true` applies only to a redrive"));
+    }
     let selected = select_letters(&consumers, &params).await?;
     command_each(selected, |log, entry| async move { log.discard(&entry).await }).await
 }
@@ -226,18 +141,27 @@ async fn select_letters(
 ) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
     let handle = consumers.select(params.consumer.as_deref())?;
     let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    if [key.is_some(), params.keyless, params.all].into_iter().filter(|set| *set).count() != 1 {
-        let message = "set one of `key`, `key_hex`, `keyless=true` and `all=true`";
+    let tenant = optional_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    let selectors = [key.is_some(), tenant.is_some(), params.keyless, params.all];
+    if selectors.into_iter().filter(|set| *set).count() != 1 {
+        let message =
+            "set one of `key`, `key_hex`, `tenant`, `tenant_hex`, `keyless=true` and `all=true`";
         return Err(Refusal::bad_request(message));
+    }
+    if tenant.is_some() {
+        tenants::require_tenants(handle)?;
     }
     let mut groups = letters::list(handle).await?;
     groups.retain(|(_, it)| {
-        (params.all || it.group == key)
+        let is_selected = if tenant.is_some() { it.tenant == tenant } else { it.group == key };
+        (params.all || is_selected)
             && params.partition.is_none_or(|number| it.origin.partition.get() == number)
     });
     if groups.is_empty() && !params.all {
-        let message =
-            "the key has no unfinished dead letters; /api/dead-letters lists those that do";
+        let what = if tenant.is_some() { "tenant" } else { "key" };
+        let message = format!(
+            "the {what} has no unfinished dead letters; /api/dead-letters lists those that do"
+        );
         return Err(Refusal::new(StatusCode::NOT_FOUND, message));
     }
     Ok(groups)

@@ -1,7 +1,7 @@
 //! The JSON API. Its field names are stable.
 
 pub(crate) mod actions;
-mod letters;
+pub(crate) mod controls;
 pub(crate) mod outbox;
 pub(crate) mod reads;
 pub(crate) mod seek;

@@ -11,12 +11,12 @@ use procession_core::{GroupLetters, Stored, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::letters;
 use crate::access::Grant;
 use crate::consumers::Consumers;
-use crate::params::{Params, required_key};
+use crate::params::{Params, optional_key, optional_tenant, required_key, required_tenant};
 use crate::peers::Forwarded;
 use crate::refusal::Refusal;
+use crate::{letters, tenants};
 
 /// Longer payloads are truncated.
 const PAYLOAD_BYTES_MAX: usize = 64 << 10;
@@ -39,7 +39,9 @@ pub(crate) async fn status(
     let Some(name) = params.consumer.as_deref().or_else(|| names.first().copied()) else {
         return Ok(Json(json!({"consumers": names, "actions": grant.actions()})));
     };
-    let mut status = json!(consumers.select(Some(name))?.status().await);
+    let handle = consumers.select(Some(name))?;
+    let mut status = json!(handle.status().await);
+    status["has_tenants"] = json!(tenants::require_tenants(handle).is_ok());
     status["consumer"] = json!(name);
     status["consumers"] = json!(names);
     status["actions"] = json!(grant.actions());
@@ -108,8 +110,29 @@ fn payload(stored: &Stored) -> Value {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(crate) struct TenantParams {
+    consumer: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
+}
+
+/// What this member knows about a tenant. The layer that asks the peers adds the rest.
+pub(crate) async fn tenant(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<TenantParams>,
+) -> Result<Json<Value>, Refusal> {
+    let name = required_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    Ok(Json(tenants::describe(consumers.select(params.consumer.as_deref())?, &name)?))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct DeadLettersParams {
     consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
     limit: Option<usize>,
 }
 
@@ -118,18 +141,32 @@ pub(crate) async fn dead_letters(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<DeadLettersParams>,
 ) -> Result<Json<Value>, Refusal> {
-    let mut all = letters::list(consumers.select(params.consumer.as_deref())?).await?;
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    let tenant = optional_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    if tenant.is_some() {
+        tenants::require_tenants(handle)?;
+    }
+    let mut all = letters::list(handle).await?;
+    let mut tenants = letters::by_tenant(&all);
+    tenants.truncate(LIMIT_DEFAULT);
+    all.retain(|(_, it)| tenant.is_none() || it.tenant == tenant);
+    all.retain(|(_, it)| key.is_none() || it.group == key);
     all.sort_by_key(|(_, it)| (!it.kind.holds(), it.head.at));
     let now = Timestamp::from(SystemTime::now());
     let listed = all.iter().take(params.limit.unwrap_or(LIMIT_DEFAULT));
     let groups: Vec<_> = listed.map(|(_, entry)| describe(entry, now)).collect();
-    Ok(Json(json!({"total": all.len(), "groups": groups})))
+    let dead_letters: u64 = all.iter().map(|(_, it)| it.letters).sum();
+    Ok(Json(
+        json!({"total": all.len(), "dead_letters": dead_letters, "groups": groups, "tenants": tenants}),
+    ))
 }
 
 fn describe(entry: &GroupLetters, now: Timestamp) -> Value {
     let age_ms = now.as_millis().saturating_sub(entry.head.at.as_millis()).max(0);
     json!({
         "key": entry.group,
+        "tenant": entry.tenant,
         "partition": entry.origin.partition.get(),
         "offset": entry.head.stored.offset,
         "kind": entry.kind.to_string(),

@@ -14,7 +14,7 @@ const STATES = {
   running: ["Running", "accent", "Its handler is running."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, group_interval, a commit, or a turn of an earlier owner."],
-  postponed: ["Postponed", "", "Its handler asked to run its first record later. That spends no attempt, and it continues by itself."],
+  postponed: ["Postponed", "", "A handler asked to run its first record, or its whole tenant, later. That spends no attempt, and it continues by itself."],
   delayed: ["Delayed", "", "Its first record is not due yet, because the consumer has delay_by set. It continues by itself."],
   tenant_limit: ["Tenant limit", "warn", "It waits for the concurrency or rate limit of its tenant. If that lasts, raise the limit or slow its producer."],
   suspect: ["Crash suspect", "warn", "Its first record was running when a process crashed. It waits to run alone, and then continues by itself."],
@@ -31,12 +31,16 @@ const STATES = {
   redriving: ["Redriving", "accent", "Its dead letters are running in order. Its newer records wait for them."],
 };
 
-// By the `state` of a tenant: [label, tone].
+// By the `state` of a tenant, and those that the page derives: [label, tone, advice].
 const TENANT_STATES = {
-  active: ["Active", "accent"],
-  limited: ["At its limit", "warn"],
-  paused: ["Paused", "warn"],
-  circuit_open: ["Circuit open", "bad"],
+  active: ["Active", "accent", "Its keys run when a worker is free."],
+  limited: ["At its limit", "warn", "Some of its keys wait for its limits. If that lasts, raise them or slow its producer."],
+  paused: ["Paused", "warn", "None of its keys starts a turn until it is resumed."],
+  circuit_open: ["Circuit open", "bad", "Its calls fail, so only probes run, and it continues when one succeeds. If the breaker has give_up_after, the failure policy takes its backlog after that time."],
+  postponed: ["Postponed", "warn", "Its handler asked the whole tenant to wait, as for Retry-After. That spends no attempts, and it continues by itself."],
+  dead: ["Dead letters", "bad", "Its records have failed, or its outage has outlasted give_up_after. Fix the cause, then redrive the tenant."],
+  idle: ["Idle", "", "It has no records in memory."],
+  unknown: ["Unknown", "", "No member has records, dead letters, a pause or limits of a tenant with this name. It is idle, or the name is misspelled."],
 };
 
 // By the `state` of a peer that gave no status.
@@ -66,6 +70,8 @@ const PROBLEMS = {
   shutting_down: "The consumer is shutting down.",
 };
 
+const isFound = (group) => group.dead_letters > 0 || group.key_paused || !["idle", "unknown", "not_owned"].includes(group.state);
+const isFailingTenant = (tenant) => tenant.state === "circuit_open" || tenant.circuit_error != null;
 const isHanging = (group) => group.state === "running" && group.state_age >= SLOW_SECONDS;
 const isBehind = (group) =>
   ["running", "ready", "not_fetched"].includes(group.state) && (group.isolated || group.head?.age - (status?.delay ?? 0) >= SLOW_SECONDS);

@@ -14,7 +14,7 @@ let status = null;
 let samples = [];
 let tab = "attention";
 let letters = { total: 0, groups: [] };
-// The searched key and its groups, or null.
+// The searched text as `key`, its `groups`, and the `tenant` of that name; or null.
 let explained = null;
 
 // Requests
@@ -82,8 +82,9 @@ async function act(label, route, params, warning) {
   if (!(await confirmAction(label, warning))) return;
   try {
     const answer = await request("POST", route, params);
-    if (answer.warning) toast(`${label}: ${answer.warning}.`, "warn");
-    else if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}.`);
+    const notes = (answer.notes ?? []).map((note) => ` Note: ${note}.`).join("");
+    if (answer.warning) toast(`${label}: ${answer.warning}.${notes}`, "warn");
+    else if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}${answer.stored ? "; it is stored for all replicas" : ""}.${notes}`, notes && "warn");
     else toast(`${label}: requested for ${plural(answer.dead_letters, "record")}.`);
   } catch (error) {
     toast(`${label} ${error.body?.complete === false ? "is incomplete" : "failed"}: ${error.message}`, "bad");
@@ -104,13 +105,6 @@ const pauseButton = (isPaused, what, params) =>
 
 const isPausedKey = (key) => status.paused_groups.some((it) => keyHex(it) === keyHex(key));
 
-const isPausedTenant = (name) => status.paused_tenants.some((it) => keyHex(it) === keyHex(name));
-
-function tenantButton(name) {
-  const { key: tenant, key_hex: tenant_hex } = keyParams(name);
-  return pauseButton(isPausedTenant(name), " tenant", { tenant, tenant_hex });
-}
-
 // The table offers only the usual remedy; the explanation offers all.
 function groupActions(group, all) {
   const [key, name] = [keyParams(group.key), keyText(group.key)];
@@ -124,11 +118,14 @@ function groupActions(group, all) {
   }
   if (group.key === null) return buttons;
   if (all && ["parked", "cascading"].includes(group.state)) {
+    const dropped = `Only the newest dead letter of ${name} will run. The older ones will never be processed, and this cannot be undone.`;
+    if (group.dead_letters > 1) buttons.push(actionButton("Redrive newest only", "redrive", { ...key, partition: group.partition, newest: true }, { warning: dropped }));
     const warning = `The newer records of ${name} will run before its dead letters, which stay in their log. This breaks the order of this key.`;
     buttons.push(actionButton("Release out of order", "release", { ...key, reorder: true }, { warning }));
   }
   if (all || isPausedKey(group.key)) buttons.push(pauseButton(isPausedKey(group.key), " key", key));
-  if (all && group.tenant != null) buttons.push(tenantButton(group.tenant));
+  // Text that is not found as a key may be meant as a tenant, which is not the tenant of that key.
+  if (all && group.tenant != null && isFound(group)) buttons.push(pauseTenantButton(group.tenant));
   return buttons;
 }
 
@@ -140,19 +137,14 @@ function keyLink(key) {
 }
 
 function renderHeader() {
-  const { live, ready, problems } = status.health;
-  const [text, tone] = !live ? ["Not live", "bad"] : !status.complete ? ["Partial view", "warn"] : ready ? ["Ready", "good"] : ["Not ready", "warn"];
-  Object.assign(byId("health"), { textContent: text, className: `badge ${tone}` });
-  document.title = `${status.consumer}: ${text.toLowerCase()} · procession`;
-  show(byId("consumer"), status.consumers.map((name) => html("option", { value: name, selected: name === status.consumer }, name)));
-  byId("consumer").disabled = status.consumers.length === 1;
-  byId("unlock").hidden = status.actions !== "need_token";
+  const { live, problems } = status.health;
+  renderVerdict(status.consumer, verdict(status));
   const isPaused = problems.some((problem) => problem.kind === "paused");
   const partial = status.warning && html("p", { class: "problem warn" }, `Keys and figures may be missing: ${visible(status.warning)}.`);
   show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, status.peers ? " all replicas" : " consumer", {}));
   show(byId("problems"), partial, problems.map(({ kind, error, cause, remedy, member }) => {
     const lastError = kind === "circuit_open" ? status.circuit_error : error;
-    return html("p", { class: `problem ${ready ? "warn" : tone}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Cause: ${visible(cause)}.`, lastError && ` Last error: ${visible(lastError)}`);
+    return html("p", { class: `problem ${live ? "warn" : "bad"}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Cause: ${visible(cause)}.`, lastError && ` Last error: ${visible(lastError)}`);
   }));
 }
 
@@ -212,20 +204,24 @@ function noAttentionNote() {
 
 function renderGroups() {
   if (!status) return;
-  const attention = groupsNeedingAttention();
+  const selected = selectedTenant();
+  const isShown = (group) => selected === undefined || isSame(group.tenant, selected);
+  const attention = groupsNeedingAttention().filter(isShown);
+  byId("groups-of").textContent = selected === undefined ? "" : `of ${tenantText(selected)}`;
   const tabs = { attention: `Need attention (${attention.length})`, hottest: "Hottest", most_backlogged: "Most backlogged", slowest: "Slowest", oldest: "Oldest" };
   const select = (name) => () => {
     tab = name;
     renderGroups();
   };
   show(byId("tabs"), Object.entries(tabs).map(([name, label]) => button(label, name, select(name), { "aria-pressed": `${name === tab}` })));
-  show(byId("group-actions"), letters.total > 1 && actionButton("Redrive all", "redrive", { all: true }));
-  const rows = tab === "attention" ? attention : status[tab].slice(0, TAB_ROWS_MAX);
+  show(byId("group-actions"), selected === undefined && letters.total > 1 && actionButton("Redrive all", "redrive", { all: true }));
+  const isGrouped = tab === "attention" && status.has_tenants && selected === undefined;
+  const rows = isGrouped ? groupedByTenant(attention) : tab === "attention" ? attention : status[tab].filter(isShown).slice(0, TAB_ROWS_MAX);
   const rate = (group) => status.hottest.find((it) => it.partition === group.partition && keyHex(it.key) === keyHex(group.key))?.records_per_second;
   const hasSeveralLogs = new Set(status.partitions.map((it) => it.log)).size > 1;
   showTable(byId("groups"), [
     ["Key", "", (it) => keyLink(it.key)],
-    ...(rows.some((it) => it.tenant != null) ? [["Tenant", "name", (it) => it.tenant != null && tenantText(it.tenant)]] : []),
+    ...(tab !== "attention" && status.has_tenants ? [["Tenant", "name", (it) => it.tenant != null && tenantLink(it.tenant)]] : []),
     ["State", "", (it) => [badge(...describeGroup(it)), it.isolated && badge("Isolated")]],
     ["Partition", "number", (it) => count(it.partition) + (hasSeveralLogs && it.log ? ` of ${it.log}` : "")],
     ...(hasSeveralReplicas() ? [["Owner", "name", (it) => memberName(it.owner ?? ownerOf(it.partition))]] : []),
@@ -239,30 +235,13 @@ function renderGroups() {
     ["", "", (it) => groupActions(it, false)],
   ], rows);
   const notes = [
-    rows.length === 0 && (tab === "attention" ? noAttentionNote() : "No keys."),
+    rows.length === 0 && (tab === "attention" && selected === undefined ? noAttentionNote() : "No keys."),
     letters.error && `Cannot list the dead letters: ${letters.error}.`,
-    tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} keys with dead letters.`,
+    tab === "attention" && !isGrouped && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} keys with dead letters.`,
     tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked keys.`,
     tab === "attention" && status.groups.at_barrier > status.at_barrier.length && `Showing ${status.at_barrier.length} of ${count(status.groups.at_barrier)} keys at a barrier.`,
   ];
   byId("groups-note").textContent = notes.filter(Boolean).join(" ");
-}
-
-function renderTenants() {
-  const idle = status.paused_tenants.filter((name) => !status.tenants.some((it) => keyHex(it.name) === keyHex(name)));
-  const rows = [...status.tenants, ...idle.map((name) => ({ name, state: "paused", limits: {} }))];
-  byId("tenants-card").hidden = rows.length === 0;
-  showTable(byId("tenants"), [
-    ["Tenant", "name", (it) => html("span", { title: tenantText(it.name) }, tenantText(it.name))],
-    ["State", "", (it) => [badge(...(TENANT_STATES[it.state] ?? [it.state])), it.isolated > 0 && badge("Isolated")]],
-    ["Keys", "number", (it) => count(it.groups) + (it.isolated > 0 ? "+" : ""), "Keys with unfinished records in memory"],
-    ["Running", "number", (it) => count(it.running) + (it.limits.concurrency ? ` / ${count(it.limits.concurrency)}` : "")],
-    ["Rate limit", "number", (it) => (it.limits.turns_per_second ? `${compact(it.limits.turns_per_second)}/s` : UNKNOWN)],
-    ["Last error", "wide", (it) => it.circuit_error && html("span", { title: visible(it.circuit_error) }, visible(it.circuit_error))],
-    ["", "", (it) => tenantButton(it.name)],
-  ], rows);
-  const total = Object.values(status.tenant_counts).reduce((a, b) => a + b, 0);
-  byId("tenants-note").textContent = total > sum(status.tenants, "members") ? "More tenants have unfinished records. Each member lists ten, first those that wait." : "";
 }
 
 function renderPartitions() {
@@ -308,9 +287,18 @@ function renderExplained() {
   byId("explained").hidden = !explained;
   if (!explained || !status) return;
   const { key, groups, error, warning } = explained;
+  const tenant = explained.tenant.answer;
   const message = html("p", { class: error ? "toned bad" : "muted" }, error ? `Cannot explain ${keyText(key)}: ${visible(error)}` : "Searching…");
-  show(byId("explanation"), groups && !error ? [warning && html("p", { class: "toned warn" }, `Not fully known: ${visible(warning)}.`), ...groups.map(explanation)] : message);
+  const ofKey = groups && !error ? [warning && html("p", { class: "toned warn" }, `Not fully known: ${visible(warning)}.`), ...groups.map(explanation)] : [message];
+  const isKey = groups?.some(isFound);
+  // The text may name a key, a tenant, or neither. An idle tenant is unknown, and can still be paused.
+  if (!status.has_tenants) show(byId("explanation"), ofKey);
+  else if (!tenant) show(byId("explanation"), isKey ? ofKey : html("p", { class: "muted" }, "Searching…"));
+  else if (tenant.known || (!isKey && groups?.every((it) => it.tenant === ""))) show(byId("explanation"), tenantExplanation(key, tenant), (isKey || !tenant.known) && ofKey);
+  else show(byId("explanation"), ofKey, !isKey && tenantExplanation(key, tenant));
 }
+
+const fact = ([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
 
 function barrierText({ partition, offset, all_below, parked }) {
   return `${all_below ? "Everything below offset" : "Offset"} ${count(offset)} of partition ${count(partition)}${parked ? ", where it is parked" : ""}`;
@@ -318,9 +306,8 @@ function barrierText({ partition, offset, all_below, parked }) {
 
 function explanation(group) {
   const [label, tone, advice] = describeGroup(group);
-  const item = ([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
   const facts = [
-    group.tenant != null && ["Tenant", tenantText(group.tenant)],
+    group.tenant != null && ["Tenant", tenantLink(group.tenant)],
     ["Log", group.log],
     ["Partition", count(group.partition)],
     group.owner != null && ["Owner", visible(group.owner)],
@@ -345,8 +332,8 @@ function explanation(group) {
     { class: "group", "data-state": group.state },
     html("h2", {}, html("span", { class: "key" }, keyText(group.key)), badge(label, tone)),
     html("p", {}, advice),
-    html("dl", { class: "facts" }, facts.filter(Boolean).map(item)),
-    details.length > 0 && html("dl", { class: "details" }, details.map(item)),
+    html("dl", { class: "facts" }, facts.filter(Boolean).map(fact)),
+    details.length > 0 && html("dl", { class: "details" }, details.map(fact)),
     html("div", { class: "buttons" }, groupActions(group, true)),
   );
 }
@@ -370,17 +357,25 @@ function addSample(previous) {
 async function refreshLetters() {
   const mine = letters;
   const isLive = status.replicas[0].health.live;
-  const signature = `${status.groups.parked} ${sum(status.partitions, "dead_letters")}`;
+  const selected = selectedTenant();
+  const signature = JSON.stringify([status.groups.parked, sum(status.partitions, "dead_letters"), selected]);
   const isRedriving = mine.groups.some((group) => group.redrive_requested);
   const isCurrent = mine.signature === signature && !mine.error && !isRedriving && Date.now() - mine.at < LETTERS_MS;
   if (isCurrent || !isLive) return;
   mine.signature = signature;
-  if (await load(mine, "dead-letters", { limit: LETTERS_LIMIT })) renderGroups();
-  else mine.signature = null;
+  const params = { limit: LETTERS_LIMIT, ...(selected !== undefined && tenantParams(selected)) };
+  if (!(await load(mine, "dead-letters", params))) mine.signature = null;
+  else if (mine === letters) for (const render of [renderTenants, renderGroups]) render();
 }
 
 async function refreshExplained() {
-  if (status && explained && (await load(explained, "explain", { ...keyParams(explained.key), payload: token ? true : undefined }))) renderExplained();
+  if (!status || !explained || isOverview()) return;
+  const { key, tenant } = explained;
+  const render = (hasAsked) => hasAsked && renderExplained();
+  await Promise.all([
+    load(explained, "explain", { ...keyParams(key), payload: token ? true : undefined }).then(render),
+    status.has_tenants && load(tenant, "tenant", tenantParams(key)).then(render),
+  ]);
 }
 
 // Stores an answer or its `error` in `target`, and returns whether it asked. These requests can read a log, so
@@ -392,12 +387,13 @@ async function load(target, route, params) {
   const answer = await request("GET", route, params).catch((error) => ({ error: error.message }));
   const at = Date.now();
   Object.assign(target, { error: null, warning: null, at, next: at + Math.min(9 * (at - started), LETTERS_MS) }, answer);
+  target.answer = answer;
   return true;
 }
 
-// The fragment makes a search a link: #key=case-7, #key_hex=ff00 or #consumer=NAME&key=case-7.
+// The fragment makes a search a link: #key=case-7, #key_hex=ff00, #tenant=acme or #consumer=NAME&key=case-7.
 function search(key) {
-  explained = key === null ? null : { key };
+  explained = key === null ? null : { key, tenant: {} };
   byId("key").value = key?.hex ?? key ?? "";
   byId("hex").checked = key?.hex !== undefined;
   writeFragment();
@@ -421,22 +417,19 @@ function selectConsumer(name) {
 
 function searchFromFragment() {
   const fragment = new URLSearchParams(location.hash.slice(1));
-  selectConsumer(fragment.get("consumer") ?? consumer);
-  search(fragment.has("key_hex") ? { hex: fragment.get("key_hex") } : fragment.get("key"));
+  const hex = fragment.get("key_hex") ?? fragment.get("tenant_hex");
+  const key = hex === null ? (fragment.get("key") ?? fragment.get("tenant")) : { hex };
+  selectConsumer(fragment.get("consumer") ?? (key === null ? undefined : consumer));
+  search(key);
 }
 
 async function refresh() {
   const [asked, previous] = [consumer, status];
   const answer = await request("GET", "subscription");
   if (asked !== consumer || previous !== status) return;
+  if (consumer === undefined && answer.consumers.length > 1) return refreshOverview(answer);
   status = answer;
-  // The other routes need the name if there are several consumers.
-  if (consumer === undefined && status.consumers.length > 1) {
-    consumer = status.consumer;
-    writeFragment();
-  }
-  document.body.classList.remove("unloaded");
-  document.body.classList.toggle("no-consumer", status.consumers.length === 0);
+  document.body.className = status.consumers.length === 0 ? "no-consumer" : "";
   if (status.consumers.length === 0) return renderWithoutConsumer();
   addSample(previous);
   for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained, ...panels]) render();
@@ -471,8 +464,8 @@ byId("search").onsubmit = (event) => {
 };
 byId("close-explained").onclick = () => search(null);
 byId("consumer").onchange = (event) => {
-  selectConsumer(event.target.value);
-  search(explained?.key ?? null);
+  const name = event.target.value || undefined;
+  openConsumer(name, name && explained ? explained.key : null);
 };
 byId("unlock").onclick = () => askForToken("It is kept until you close this tab.");
 byId("token-form").onsubmit = (event) => {

@@ -44,10 +44,10 @@ function addPanel(node, render) {
   panels.push(render);
 }
 
-// Each column is [heading, class, function from a row to its content, tooltip].
+// Each column is [heading, class, function from a row to its content, tooltip]. A row that is an element stays as it is.
 function showTable(table, columns, rows) {
   const heading = ([text, style, , title]) => html("th", { class: style, scope: "col", title }, text);
-  const line = (row) => html("tr", {}, columns.map(([, style, cell]) => html("td", { class: style }, cell(row))));
+  const line = (row) => row instanceof Element ? row : html("tr", {}, columns.map(([, style, cell]) => html("td", { class: style }, cell(row))));
   table.hidden = rows.length === 0;
   show(table, html("thead", {}, html("tr", {}, columns.map(heading))), html("tbody", {}, rows.map(line)));
 }

@@ -33,6 +33,8 @@ function keyHex(key) {
   return Array.from(new TextEncoder().encode(key), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+const isSame = (a, b) => a != null && b != null && keyHex(a) === keyHex(b);
+
 // Keys that have no tenant belong to the one with the empty name.
 const tenantText = (name) => (name === "" ? "(no tenant)" : keyText(name));
 
@@ -40,4 +42,9 @@ const tenantText = (name) => (name === "" ? "(no tenant)" : keyText(name));
 function keyParams(key) {
   if (key === null) return { keyless: true };
   return typeof key === "string" && !key.includes("\ufffd") ? { key } : { key_hex: keyHex(key) };
+}
+
+function tenantParams(name) {
+  const { key: tenant, key_hex: tenant_hex } = keyParams(name);
+  return { tenant, tenant_hex };
 }

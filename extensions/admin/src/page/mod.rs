@@ -17,6 +17,8 @@ const SCRIPT: &str = concat!(
     include_str!("chart.js"),
     include_str!("advice.js"),
     include_str!("members.js"),
+    include_str!("overview.js"),
+    include_str!("tenants.js"),
     include_str!("seek.js"),
     include_str!("outbox.js"),
     include_str!("timers.js"),

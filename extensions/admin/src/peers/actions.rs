@@ -13,9 +13,10 @@ use super::call::{Call, respond};
 use super::directory::{Forwarded, PROMPT};
 use super::pause_sync::SharedPauses;
 use super::replica::{Replica, State, add_missing, describe_silent, items};
-use super::seek;
-use crate::params::optional_key;
+use super::{seek, tenant};
+use crate::params::{optional_key, required_tenant};
 use crate::refusal::Refusal;
+use crate::{letters, tenants};
 
 /// The action has taken effect by then, so a log that does not answer must not delay the reply for long.
 const OWNER_WITHIN: Duration = Duration::from_secs(3);
@@ -24,19 +25,28 @@ const PLAN_WITHIN: Duration = Duration::from_secs(10);
 /// A seek also waits for running turns. This stays below the limit on the whole request.
 const SEEK_WITHIN: Duration = Duration::from_secs(27);
 
+pub(super) type Outcome = (StatusCode, Value);
+
 /// What an action applies to. Its handler validates it.
 #[derive(Debug, Deserialize)]
 pub(super) struct Selection {
     key: Option<String>,
     key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
     partition: Option<String>,
     log: Option<String>,
     execute: Option<String>,
+    force: Option<String>,
 }
 
 impl Selection {
     fn key(&self) -> Option<GroupKey> {
         optional_key(self.key.as_deref(), self.key_hex.as_deref()).ok().flatten()
+    }
+
+    pub(super) fn required_tenant(&self) -> Result<GroupKey, Refusal> {
+        required_tenant(self.tenant.as_deref(), self.tenant_hex.as_deref())
     }
 
     /// Whether it is a tenant or the whole subscription.
@@ -50,28 +60,103 @@ pub(super) async fn pause(
     call: &Call<'_>,
     selection: &Selection,
     pauses: &SharedPauses,
-) -> Result<Response, Refusal> {
-    if !call.has_peers {
-        return Ok(alone(call, selection).await);
-    }
-    if let Some(partition) = &selection.partition {
+) -> Result<Outcome, Refusal> {
+    if let Some(partition) = selection.partition.as_ref().filter(|_| call.has_peers) {
         return pause_partition(call, partition, selection.log.is_some()).await;
     }
     let forwarded = Forwarded { version: Some(pauses.next_version()), ..Forwarded::default() };
-    Ok(match run_everywhere(call, forwarded).await {
-        Ok(replicas) => conclude(call, selection.key(), replicas).await,
-        Err(refused) => respond(refused.status, refused.body),
-    })
+    let (status, mut body) = control(call, selection, forwarded).await;
+    if call.parts.uri.path() != "/api/pause" {
+        return Ok((status, body));
+    }
+    if body["stored"] == false && call.handle.stored_controls().is_none() {
+        let end = if call.has_peers { "all replicas are down" } else { "this process ends" };
+        add_note(
+            &mut body,
+            format!(
+                "nothing was stored, so the pause ends when {end}; name a log with `ConsumerBuilder::controls`"
+            ),
+        );
+    }
+    if body["known"] == false {
+        let name = selection.required_tenant()?;
+        let totals = timeout(OWNER_WITHIN, letters::of_tenant(call.handle, &name)).await;
+        if totals.is_ok_and(|it| it.is_ok_and(|it| it.is_some())) {
+            body["known"] = json!(true);
+        } else {
+            let note = "the tenant is unknown: it is idle, or its name is misspelled; the pause \
+                        holds for any records that it gets";
+            add_note(&mut body, note.to_owned());
+        }
+    }
+    Ok((status, body))
 }
 
-pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Response {
+/// Stores a tenant's limits. A misspelled name would leave the real tenant as it is, so an unknown one is refused.
+pub(super) async fn limit(call: &Call<'_>, selection: &Selection) -> Result<Outcome, Refusal> {
+    let name = selection.required_tenant()?;
+    tenants::require_tenants(call.handle)?;
+    tenants::require_controls(call.handle)?;
+    if selection.force.as_deref() != Some("true") && !tenant::is_known(call, &name).await? {
+        let message = "the tenant is unknown: no replica that answered has records or limits of \
+                       it; check its name, or set `force=true` if it is idle";
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    }
+    Ok(control(call, selection, Forwarded::default()).await)
+}
+
+/// Runs a control in all replicas that can be asked, and says which of them do not follow the stored controls.
+async fn control(call: &Call<'_>, selection: &Selection, forwarded: Forwarded) -> Outcome {
+    if !call.has_peers {
+        return alone(call, selection).await;
+    }
+    let replicas = match run_everywhere(call, forwarded).await {
+        Ok(replicas) => replicas,
+        Err(refused) => return (refused.status, refused.body),
+    };
+    let field = |name| replicas.iter().map(move |it| &it.body[name]).filter(|it| !it.is_null());
+    let any = |name| field(name).filter_map(Value::as_bool).max().map(Value::from);
+    let fields = [
+        ("stored", any("stored")),
+        ("known", any("known")),
+        ("limits", field("limits").next().cloned()),
+    ];
+    let in_memory = replicas.iter().filter(|it| it.is_ok() && it.body["stored"] != true);
+    let in_memory = Vec::from_iter(in_memory.map(Replica::name)).join(", ");
+
+    let (status, mut body) = conclude(call, selection.key(), replicas).await;
+    for (name, value) in fields {
+        value.into_iter().for_each(|value| body[name] = value);
+    }
+    if body["stored"] == true {
+        if let Some(error) = body["error"].as_str() {
+            body["error"] = json!(format!("it is stored, but {error}"));
+        }
+        if !in_memory.is_empty() {
+            let note = format!(
+                "{in_memory} applied it only in memory, for lack of an upgrade or of a log for controls"
+            );
+            add_note(&mut body, note);
+        }
+    }
+    (status, body)
+}
+
+/// Adds to what an operator should know about an action that has taken effect.
+fn add_note(body: &mut Value, note: String) {
+    let mut notes = items(&body["notes"]).to_vec();
+    notes.push(note.into());
+    body["notes"] = notes.into();
+}
+
+pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Outcome {
     if !call.has_peers {
         return alone(call, selection).await;
     }
     // Only this process releases a parked key, through the log. The peers retry a blocked one.
     let here = call.run_here(None).await;
     if !here.is_ok() {
-        return respond(here.status, here.body);
+        return (here.status, here.body);
     }
     let mut replicas = vec![here];
     replicas.extend(call.ask_peers(Forwarded::default(), PROMPT).await);
@@ -116,7 +201,7 @@ async fn pause_partition(
     call: &Call<'_>,
     partition: &str,
     has_log: bool,
-) -> Result<Response, Refusal> {
+) -> Result<Outcome, Refusal> {
     let members = members(call.handle).await;
     let owned = items(&members).iter().flat_map(|it| items(&it["partitions"]));
     if !has_log && owned.filter(|it| it.as_u64() == partition.parse().ok()).count() > 1 {
@@ -125,7 +210,7 @@ async fn pause_partition(
     }
     let mut replicas = match run_everywhere(call, Forwarded::default()).await {
         Ok(replicas) => replicas,
-        Err(refused) => return Ok(respond(refused.status, refused.body)),
+        Err(refused) => return Ok((refused.status, refused.body)),
     };
     let has_owner = replicas.iter().any(Replica::is_ok);
     for other in replicas.iter_mut().filter(|it| it.status == StatusCode::NOT_FOUND) {
@@ -145,19 +230,20 @@ async fn pause_partition(
 /// A request that this process refuses as invalid goes no further.
 async fn run_everywhere(
     call: &Call<'_>,
-    forwarded: Forwarded,
+    mut forwarded: Forwarded,
 ) -> Result<Vec<Replica>, Box<Replica>> {
     let here = call.run_here(Some(forwarded.clone())).await;
     if here.status.is_client_error() && here.status != StatusCode::NOT_FOUND {
         return Err(Box::new(here));
     }
+    forwarded.stored = here.body["stored"] == true;
     let mut replicas = vec![here];
     replicas.extend(call.ask_peers(forwarded, PROMPT).await);
     Ok(replicas)
 }
 
 /// Lists the members after the action, so that one that joined meanwhile is noticed.
-async fn conclude(call: &Call<'_>, key: Option<GroupKey>, mut replicas: Vec<Replica>) -> Response {
+async fn conclude(call: &Call<'_>, key: Option<GroupKey>, mut replicas: Vec<Replica>) -> Outcome {
     if has_reached_all(&mut replicas, &members(call.handle).await) {
         return success(&replicas);
     }
@@ -186,26 +272,40 @@ fn has_changed(replicas: &[Replica]) -> bool {
     replicas.iter().any(|it| it.body["changed"] == true)
 }
 
-fn success(replicas: &[Replica]) -> Response {
+fn success(replicas: &[Replica]) -> Outcome {
     let body = json!({"changed": has_changed(replicas), "complete": true, "replicas": replicas});
-    respond(StatusCode::OK, body)
+    (StatusCode::OK, body)
 }
 
-fn failure(replicas: &[Replica], error: &str, owner: Option<&str>) -> Response {
+fn failure(replicas: &[Replica], error: &str, owner: Option<&str>) -> Outcome {
     let changed = has_changed(replicas);
     let body = json!({
         "error": error, "changed": changed, "complete": false, "owner": owner, "replicas": replicas,
     });
-    respond(StatusCode::BAD_GATEWAY, body)
+    (StatusCode::BAD_GATEWAY, body)
 }
 
 /// Without peers, the status stays 200, because a script may call each replica in turn.
-async fn alone(call: &Call<'_>, selection: &Selection) -> Response {
-    let here = call.run_here(None).await;
+async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
+    let mut here = call.run_here(None).await;
     if !here.is_ok() {
-        return respond(here.status, here.body);
+        return (here.status, here.body);
     }
-    let mut body = here.body;
+    let mut body = here.body.take();
+    if body["stored"] == true {
+        let members = members(call.handle).await;
+        let others = add_missing(&mut vec![here], &members).into_iter();
+        let others = Vec::from_iter(others.filter_map(|it| it["name"].as_str())).join(", ");
+        if !others.is_empty() {
+            let note = format!(
+                "{others} could not be asked, and will ignore it if of a release without stored controls; \
+                 configure `Admin::peers` to confirm it"
+            );
+            add_note(&mut body, note);
+        }
+        body["complete"] = json!(true);
+        return (StatusCode::OK, body);
+    }
     let is_released = call.parts.uri.path() == "/api/release" && body["changed"] == true;
     let mut doubt = None;
     if let Some(key) = selection.key().filter(|_| !is_released) {
@@ -227,7 +327,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Response {
             "it applies only to {member}, but {doubt}; repeat it there, or configure `Admin::peers`"
         ));
     }
-    respond(StatusCode::OK, body)
+    (StatusCode::OK, body)
 }
 
 struct Owner {

@@ -1,5 +1,6 @@
 //! One request, which can run in this process and on its peers.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use axum::Json;
@@ -9,10 +10,10 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use procession_core::Handle;
+use procession_core::{GroupKey, Handle};
 use serde_json::Value;
 
-use super::directory::{Directory, Forwarded, Question, local_target};
+use super::directory::{Directory, Forwarded, PROMPT, Question, local_target};
 use super::identity::{self, Identity};
 use super::replica::{Answer, Replica};
 use crate::consumers::Consumers;
@@ -72,6 +73,15 @@ impl Call<'_> {
 
     pub(super) async fn ask_peers(&self, forwarded: Forwarded, within: Duration) -> Vec<Replica> {
         self.ask(self.find_peers().await, forwarded, within).await
+    }
+
+    /// What each peer knows about a tenant, whatever the route of this request.
+    pub(super) async fn ask_about_tenant(&self, name: &GroupKey) -> Vec<Replica> {
+        let mut target = local_target("/api/tenant", self.consumer) + "&tenant_hex=";
+        name.as_bytes().iter().for_each(|byte| _ = write!(target, "{byte:02x}"));
+        let (forwarded, with_token) = (Forwarded::default(), self.has_token);
+        let question = Question { method: "GET", target, forwarded, with_token, within: PROMPT };
+        self.directory.ask_again(self.find_peers().await, &question).await
     }
 
     /// Runs the request on those of `peers` that are `ok`.

@@ -33,6 +33,9 @@ pub(crate) struct Forwarded {
     pub(super) by: String,
     /// Orders the pauses and resumes of a key or tenant.
     pub(crate) version: Option<u64>,
+    /// Whether the sender has stored the control. Earlier versions ignore this, and keep a pause in memory.
+    #[serde(default)]
+    pub(crate) stored: bool,
     /// Only the owners of these partitions need to search the log for a key.
     pub(crate) partitions: Option<Vec<u32>>,
 }

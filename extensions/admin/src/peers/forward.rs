@@ -3,18 +3,18 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use procession_core::{Error, ErrorKind};
 use serde::Deserialize;
 
-use super::actions::{self, Selection};
-use super::call::{Call, with_query, without};
+use super::actions::{self, Outcome, Selection};
+use super::call::{Call, respond, with_query, without};
 use super::directory::{Directory, FORWARDED_HEADER, Forwarded};
 use super::pause_sync::{PauseSync, SharedPauses};
-use super::{explain, view};
+use super::{explain, tenant, view};
 use crate::access::Grant;
 use crate::consumers::Consumers;
 use crate::params::Params;
@@ -53,6 +53,10 @@ impl Forwarder {
     }
 }
 
+/// Marks a request whose caller has set `local=true`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalOnly;
+
 /// The handler checks the other parameters.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Routing {
@@ -67,7 +71,9 @@ enum Route {
     Status,
     Subscription,
     Explain,
+    Tenant,
     Pause,
+    Limit,
     Release,
     Seek,
 }
@@ -80,14 +86,19 @@ pub(crate) async fn forward(
     next: Next,
 ) -> Result<Response, Refusal> {
     let Forwarder { consumers, directory, pauses, .. } = &*forwarder;
-    let (parts, _) = request.into_parts();
+    let (mut parts, _) = request.into_parts();
     let query = without(parts.uri.query().unwrap_or_default(), "local");
     let forwarded = forwarded(&parts.headers)?;
+    if routing.local && forwarded.is_none() {
+        parts.extensions.insert(LocalOnly);
+    }
     let route = match parts.uri.path() {
         "/api/status" if forwarded.is_some() => Some(Route::Status),
         "/api/subscription" => Some(Route::Subscription),
         "/api/explain" => Some(Route::Explain),
         "/api/pause" | "/api/resume" => Some(Route::Pause),
+        "/api/tenant" => Some(Route::Tenant),
+        "/api/limit" if parts.method == Method::POST => Some(Route::Limit),
         "/api/release" => Some(Route::Release),
         "/api/seek" | "/api/skip" => Some(Route::Seek),
         // The others use a log or a database that all replicas share.
@@ -111,11 +122,16 @@ pub(crate) async fn forward(
         parts,
         next,
     };
+    let reply = |(status, body): Outcome| respond(status, body);
     Ok(match (route, forwarded) {
         (Route::Subscription, None) => view::subscription(&call).await,
         (Route::Explain, None) => explain::explain(&call).await,
-        (Route::Pause, None) => actions::pause(&call, &routing.selection, pauses).await?,
-        (Route::Release, None) => actions::release(&call, &routing.selection).await,
+        (Route::Pause, None) => reply(actions::pause(&call, &routing.selection, pauses).await?),
+        (Route::Tenant, None) => {
+            tenant::tenant(&call, &routing.selection.required_tenant()?).await?
+        }
+        (Route::Limit, None) => reply(actions::limit(&call, &routing.selection).await?),
+        (Route::Release, None) => reply(actions::release(&call, &routing.selection).await),
         (Route::Seek, None) => actions::seek(call, &routing.selection).await,
         (_, forwarded) => {
             let (status, answer) = call.answer(forwarded).await;

@@ -14,10 +14,11 @@ mod pause_sync;
 mod pause_table;
 mod replica;
 mod seek;
+mod tenant;
 mod view;
 
 pub use client::call;
 pub(crate) use directory::Forwarded;
-pub(crate) use forward::{Forwarder, forward, refuse_own};
+pub(crate) use forward::{Forwarder, LocalOnly, forward, refuse_own};
 pub(crate) use pause_sync::{SharedPauses, list_pauses};
 pub(crate) use pause_table::{Kind, Stamp, Target};

@@ -51,6 +51,8 @@ struct Entry {
     name_base64: String,
     version: u64,
     paused: bool,
+    #[serde(default)]
+    stored: bool,
 }
 
 impl SharedPauses {
@@ -87,11 +89,11 @@ impl SharedPauses {
     }
 
     /// Applies only changes of the table, so that an old resume does not end a pause that the application made.
-    fn learn(&self, target: Target, stamp: Stamp) {
+    pub(crate) fn learn(&self, target: Target, stamp: Stamp) {
         let Ok(handle) = self.consumers.select(Some(&target.consumer)) else { return };
         let mut table = self.table();
         if table.merge(&target, stamp)
-            && let Err(error) = target.kind.set_paused(handle, target.name.into(), stamp.paused)
+            && let Err(error) = target.kind.set_paused(handle, target.name.into(), stamp.holds())
         {
             tracing::warn!(%error, "cannot apply a peer's pause or resume");
         }
@@ -115,6 +117,7 @@ pub(crate) async fn list_pauses(Extension(pauses): Extension<Arc<SharedPauses>>)
         name_base64: STANDARD.encode(&target.name),
         version: stamp.version,
         paused: stamp.paused,
+        stored: stamp.stored,
     }));
     let body = json!({"started": has_started, "entries": entries});
     let instance = pauses.instance.clone();
@@ -199,9 +202,11 @@ async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica
     let question = Question { method: "GET", target, forwarded, with_token: true, within: PROMPT };
     let mut replicas = directory.ask(&question).await;
     let mut unused = Vec::new();
-    for (consumer, _) in pauses.consumers.iter() {
+    for (consumer, handle) in pauses.consumers.iter() {
+        let has_controls = handle.stored_controls().is_some();
         let entries = |replica: &Replica| {
-            let all = items(&replica.body["entries"]).iter().filter_map(parse_entry);
+            let all = items(&replica.body["entries"]).iter();
+            let all = all.filter_map(|entry| parse_entry(entry, has_controls));
             Vec::from_iter(all.filter(|(target, _)| target.consumer == consumer))
         };
         let has_news = |replica: &&Replica| {
@@ -233,10 +238,15 @@ async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica
     replicas
 }
 
-fn parse_entry(entry: &Value) -> Option<(Target, Stamp)> {
-    let Entry { consumer, kind, name_base64, version, paused } = Entry::deserialize(entry).ok()?;
+/// A consumer without a log for controls keeps the stored pauses of its peers in memory.
+fn parse_entry(entry: &Value, has_controls: bool) -> Option<(Target, Stamp)> {
+    let Entry { consumer, kind, name_base64, version, paused, stored } =
+        Entry::deserialize(entry).ok()?;
     let name = STANDARD.decode(name_base64).ok()?;
-    Some((Target { consumer, kind, name }, Stamp { version, paused }))
+    Some((
+        Target { consumer, kind, name },
+        Stamp { version, paused, stored: stored && has_controls },
+    ))
 }
 
 /// Logs the peers that stay apart until an operator acts, unless they are the `reported` ones.

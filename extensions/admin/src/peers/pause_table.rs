@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use procession_core::{Error, GroupKey, Handle};
+use procession_core::{Control, Error, GroupKey, Handle};
 use serde::{Deserialize, Serialize};
 
-/// Bounds the pauses, and separately the resumes. It holds about 2,000 short keys.
+/// Bounds the pauses in memory, and separately the other entries. It holds about 2,000 short keys.
 const BYTES_MAX: usize = 256 << 10;
 const ENTRY_BYTES: usize = 100;
 
@@ -17,7 +17,16 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Returns whether anything changed.
+    pub(crate) const fn control(self, name: GroupKey, paused: bool) -> Control {
+        match (self, paused) {
+            (Self::Key, true) => Control::PauseGroup(name),
+            (Self::Key, false) => Control::ResumeGroup(name),
+            (Self::Tenant, true) => Control::PauseTenant(name),
+            (Self::Tenant, false) => Control::ResumeTenant(name),
+        }
+    }
+
+    /// Changes the pause in memory. Returns whether anything changed.
     pub(crate) fn set_paused(
         self,
         of: &Handle,
@@ -45,10 +54,19 @@ pub(crate) struct Target {
 pub(crate) struct Stamp {
     pub(crate) version: u64,
     pub(crate) paused: bool,
+    /// The stored controls have this pause, and only they may end it. The entry serves replicas that do not read them.
+    pub(crate) stored: bool,
+}
+
+impl Stamp {
+    /// Whether this replica must keep the pause in memory.
+    pub(super) const fn holds(self) -> bool {
+        self.paused && !self.stored
+    }
 }
 
 /// A resume is kept too, so that a peer that missed it cannot bring the pause back. Beyond [`BYTES_MAX`], the oldest
-/// resumes are forgotten.
+/// resumes and stored pauses are forgotten.
 #[derive(Debug, Default)]
 pub(super) struct PauseTable {
     entries: BTreeMap<Target, Stamp>,
@@ -79,9 +97,9 @@ impl PauseTable {
 
     /// Keeps the stamp if it is the latest, and returns whether that paused or resumed the target.
     pub(super) fn merge(&mut self, target: &Target, stamp: Stamp) -> bool {
-        let changes = self.is_paused(target) != stamp.paused;
+        let changes = self.is_paused(target) != stamp.holds();
         // Replicas that were cut off from each other may each have used all the room.
-        let overflows = changes && stamp.paused && self.paused_bytes > 4 * BYTES_MAX;
+        let overflows = changes && stamp.holds() && self.paused_bytes > 4 * BYTES_MAX;
         if overflows || self.get(target) >= Some(stamp) {
             return false;
         }
@@ -90,7 +108,7 @@ impl PauseTable {
         self.entries.insert(target.clone(), stamp);
         *self.bytes_mut(stamp) += bytes(target);
         while self.resumed_bytes > BYTES_MAX {
-            let resumes = self.iter().filter(|(_, it)| !it.paused);
+            let resumes = self.iter().filter(|(_, it)| !it.holds());
             let Some((oldest, _)) = resumes.min_by_key(|(_, it)| it.version) else { break };
             self.remove(&oldest.clone());
         }
@@ -98,7 +116,7 @@ impl PauseTable {
     }
 
     fn is_paused(&self, target: &Target) -> bool {
-        self.get(target).is_some_and(|it| it.paused)
+        self.get(target).is_some_and(Stamp::holds)
     }
 
     fn remove(&mut self, target: &Target) {
@@ -108,7 +126,7 @@ impl PauseTable {
     }
 
     const fn bytes_mut(&mut self, stamp: Stamp) -> &mut usize {
-        if stamp.paused { &mut self.paused_bytes } else { &mut self.resumed_bytes }
+        if stamp.holds() { &mut self.paused_bytes } else { &mut self.resumed_bytes }
     }
 }
 
@@ -125,7 +143,7 @@ mod tests {
     }
 
     const fn stamp(version: u64, paused: bool) -> Stamp {
-        Stamp { version, paused }
+        Stamp { version, paused, stored: false }
     }
 
     #[test]
@@ -147,6 +165,14 @@ mod tests {
         let stamps =
             [stamp(1, false), stamp(2, true), stamp(3, true), stamp(2, false), stamp(4, false)];
         assert_eq!(stamps.map(|it| table.merge(&key(0), it)), [false, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_stored_pause_replaces_its_copy_in_memory_and_an_older_peer_cannot_bring_that_back() {
+        let (mut table, copy) = (PauseTable::default(), stamp(1, true));
+        let stamps = [copy, Stamp { stored: true, ..copy }, copy];
+        assert_eq!(stamps.map(|it| table.merge(&key(0), it)), [true, true, false]);
+        assert!(!table.is_paused(&key(0)));
     }
 
     #[test]

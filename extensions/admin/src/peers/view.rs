@@ -110,8 +110,8 @@ fn add_counts(total: &mut Value, more: &Value) {
     }
 }
 
-/// Limits apply in each member, so they add up like the counts. `members` says how many list the tenant.
-fn tenants(replicas: &[Replica]) -> Vec<Value> {
+/// Counts add up, and limits do not: each is per member, or shared by all. `members` says how many list the tenant.
+pub(super) fn tenants(replicas: &[Replica]) -> Vec<Value> {
     let urgency = |it: &Value| TENANT_STATES.iter().position(|state| it["state"] == *state);
     let mut tenants: Vec<Value> = Vec::new();
     let listed = replicas.iter().flat_map(|it| items(&it.body["tenants"]));
@@ -125,9 +125,12 @@ fn tenants(replicas: &[Replica]) -> Vec<Value> {
             std::mem::swap(total, &mut tenant);
         }
         add_counts(total, &tenant);
-        let limits = &tenant["limits"];
-        let limits = ["concurrency", "turns_per_second"].map(|it| (it, limits[it].clone()));
-        add_counts(&mut total["limits"], &Value::from_iter(limits));
+        if tenant["limits"] != total["limits"] || tenant["limits_differ"] == true {
+            total["limits_differ"] = json!(true);
+        }
+        if tenant["postponed_for"].as_f64() > total["postponed_for"].as_f64() {
+            total["postponed_for"] = tenant["postponed_for"].take();
+        }
     }
     tenants.sort_by_key(urgency);
     tenants

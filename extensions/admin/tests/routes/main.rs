@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod actions;
+mod controls;
 mod guards;
 mod mounted;
 mod outbox;
@@ -11,5 +12,6 @@ mod postgres;
 mod reads;
 mod seek;
 mod server;
+mod site;
 mod support;
 mod tenants;

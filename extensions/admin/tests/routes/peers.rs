@@ -7,108 +7,13 @@ use std::thread;
 
 use axum::Router;
 use procession_admin::Admin;
-use procession_core::{ConsumerBuilder, ErrorKind, Policy};
+use procession_core::ErrorKind;
 use procession_memory::MemoryLog;
-use serde_json::{Value, json};
-use tokio::net::TcpSocket;
+use serde_json::json;
 
 use crate::mounted;
+use crate::site::{Replica, Site, balanced, column, state};
 use crate::support::{App, BEARER, Client, TOKEN, block_on, wait_until};
-
-/// A port that refuses connections until a server binds it. Only Linux lets it stay reserved meanwhile.
-struct Port {
-    address: String,
-    _reserved: Option<TcpSocket>,
-}
-
-impl Port {
-    fn new() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let address = socket.local_addr().unwrap().to_string();
-        Self { address, _reserved: cfg!(target_os = "linux").then_some(socket) }
-    }
-}
-
-/// A log with four partitions, and the addresses of its replicas.
-struct Site {
-    log: MemoryLog,
-    ports: [Port; 2],
-}
-
-struct Replica {
-    app: App,
-    client: Client,
-}
-
-impl Site {
-    fn new() -> Self {
-        Self { log: MemoryLog::new(4), ports: [Port::new(), Port::new()] }
-    }
-
-    fn member(&self, name: &str) -> ConsumerBuilder {
-        let builder = self.log.subscribe("billing").member_name(name).on_exhausted(Policy::Block);
-        builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
-    }
-
-    fn start(&self, at: usize) -> Replica {
-        self.start_with(at, |admin| {
-            admin.token(TOKEN).peers(self.ports.iter().map(|it| &it.address))
-        })
-    }
-
-    fn start_with(&self, at: usize, configure: impl FnOnce(Admin) -> Admin) -> Replica {
-        let serve = |admin| Client::of(configure(admin).serve(&self.ports[at].address).unwrap());
-        let (app, client) = App::start_after(&self.log, self.member(["a", "b"][at]), serve);
-        Replica { app, client }
-    }
-
-    fn start_both(&self) -> [Replica; 2] {
-        balanced([self.start(0), self.start(1)])
-    }
-}
-
-fn balanced(replicas: [Replica; 2]) -> [Replica; 2] {
-    wait_until(|| replicas.iter().all(|it| it.app.handle.partitions().len() == 2));
-    replicas
-}
-
-impl Replica {
-    /// A key of one of its partitions.
-    fn key(&self, prefix: &str) -> String {
-        let is_owned = |key: &String| self.explain(&format!("{key}&local=true"))["state"] == "idle";
-        (0..).map(|number| format!("{prefix}{number}")).find(is_owned).unwrap()
-    }
-
-    fn explain(&self, key: &str) -> Value {
-        self.client.get(&format!("/api/explain?key={key}")).ok()["groups"][0].take()
-    }
-
-    fn view(&self) -> Value {
-        self.client.get("/api/subscription").ok()
-    }
-
-    fn paused_keys(&self) -> Value {
-        self.client.get("/api/status").ok()["paused_groups"].take()
-    }
-
-    /// Returns once it has left, and has run nothing.
-    fn stop(self) {
-        block_on(self.app.handle.shutdown());
-        self.app.wait_for_handled(&[]);
-    }
-}
-
-fn column(rows: &Value, field: &str) -> Value {
-    rows.as_array().unwrap().iter().map(|row| row[field].clone()).collect()
-}
-
-/// The state of the replica with this address or member name.
-fn state<'a>(answer: &'a Value, name: &str) -> &'a Value {
-    let replicas = answer["replicas"].as_array().unwrap();
-    &replicas.iter().find(|it| it["address"] == name || it["member"] == name).unwrap()["state"]
-}
 
 /// A server that reports the head of each request, and answers it with `response` or never.
 fn mock(response: Option<String>) -> (String, mpsc::Receiver<String>) {
@@ -308,7 +213,9 @@ fn without_peers_a_replica_names_the_owner() {
     assert_eq!((&answer["complete"], &answer["owner"]), (&json!(false), &json!("b")));
     assert!(answer["warning"].as_str().unwrap().contains("the member b owns the key"));
     assert_eq!(b.paused_keys(), json!([]));
-    assert_eq!(b.client.post(&pause).ok(), json!({"changed": true, "complete": true}));
+    let mut answer = b.client.post(&pause).ok();
+    assert!(answer["notes"].take().to_string().contains("ends when this process ends"));
+    assert_eq!(answer, json!({"changed": true, "complete": true, "stored": false, "notes": null}));
     assert_eq!(a.client.post("/api/pause?tenant=acme").ok()["complete"], false);
     let view = a.view();
     assert_eq!((&view["complete"], state(&view, "b")), (&json!(false), &json!("not_asked")));

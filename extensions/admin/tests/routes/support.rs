@@ -25,7 +25,8 @@ pub(crate) const READS: [&str; 7] = [
     "/api/dead-letters",
     "/api/pauses",
 ];
-pub(crate) const ACTIONS: [&str; 7] = [
+pub(crate) const ACTIONS: [&str; 8] = [
+    "/api/limit",
     "/api/pause",
     "/api/resume",
     "/api/release",

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
-use crate::output::phrases;
+use crate::output::{Output, note, phrases};
 
 /// A string or a number that is safe to print; `-` if it is missing.
 pub(super) fn text(value: &Value) -> String {
@@ -45,6 +45,25 @@ pub(super) fn key_name(value: &Value) -> String {
 pub(super) fn key_argument(value: &Value) -> String {
     let name = key_name(value);
     format!("{}{}", if name.starts_with('-') { "-- " } else { "" }, shell_word(&name))
+}
+
+/// Prints `result` only if the action has reached the owner.
+pub(super) fn report_action(
+    answer: &Value,
+    result: Option<String>,
+    out: Output,
+) -> Result<(), CliError> {
+    let complete = require_complete(answer);
+    let stored = if answer["stored"] == true { "; stored for all replicas" } else { "" };
+    let result = result.filter(|_| complete.is_ok()).map(|line| format!("{line}{stored}\n"));
+    out.report(answer, &result.unwrap_or_default())?;
+    items(&answer["notes"]).iter().for_each(|it| note(&text(it)));
+    if answer["complete"].is_null() {
+        note(
+            &"the server has an older version, so this applies only to that process, which may not own the key",
+        );
+    }
+    complete
 }
 
 /// Fails if the request did not reach a replica that matters.

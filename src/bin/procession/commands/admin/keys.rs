@@ -3,11 +3,12 @@
 use procession::GroupKey;
 use serde_json::Value;
 
-use super::answer::{age, items, key_argument, key_name, require_complete, text, words};
+use super::answer::{age, items, key_argument, report_action, require_complete, text, words};
 use super::server::{Query, Server};
+use super::tenants;
 use crate::error::CliError;
+use crate::output::Output;
 use crate::output::names::{self, shell_word};
-use crate::output::{Output, note};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyArgs {
@@ -44,6 +45,16 @@ pub(super) fn explain(server: &Server, args: &KeyArgs, out: Output) -> Result<()
         lines.push(format!("  log: {}, owner: {}\n", text(&group["log"]), text(&group["owner"])));
         lines.extend(remedies(server, group).iter().map(|line| format!("  {line}\n")));
     }
+    // The text may be the name of a tenant instead.
+    let may_be_tenant =
+        |it: &Value| !it["tenant"].is_null() && ["idle", "unknown"].contains(&&*text(&it["state"]));
+    if !out.is_json()
+        && items(&answer["groups"]).iter().any(may_be_tenant)
+        && let Ok(tenant) = tenants::find(server, &args.key)
+        && tenant["known"] == true
+    {
+        lines.insert(0, tenants::describe(server, &tenant));
+    }
     out.report(&answer, &lines.concat())?;
     require_complete(&answer)
 }
@@ -57,9 +68,7 @@ pub(super) fn set_paused(
     let query = Query::default().optional("log", args.log.as_ref());
     let (query, target) = match (&args.key, &args.tenant, args.partition) {
         (Some(key), ..) => (query.key("key", key), names::quoted(Some(key))),
-        (_, Some(name), _) => {
-            (query.key("tenant", name), format!("tenant \"{}\"", names::of_group(Some(name))))
-        }
+        (_, Some(name), _) => (query.key("tenant", name), tenants::quoted(name)),
         (.., Some(number)) => (query.with("partition", number), format!("partition {number}")),
         _ if args.all => (query, "the subscription".to_owned()),
         _ => return Err("name a key, a tenant or a partition, or use --all".into()),
@@ -84,19 +93,6 @@ pub(super) fn retry(server: &Server, args: &KeyArgs, out: Output) -> Result<(), 
             Err(format!("{key} is not blocked; `procession admin explain` shows its state").into())
         }
     }
-}
-
-/// Prints `result` only if the action has reached the owner.
-fn report_action(answer: &Value, result: Option<String>, out: Output) -> Result<(), CliError> {
-    let complete = require_complete(answer);
-    let result = result.filter(|_| complete.is_ok()).map(|line| line + "\n");
-    out.report(answer, &result.unwrap_or_default())?;
-    if answer["complete"].is_null() {
-        note(
-            &"the server has an older version, so this applies only to that process, which may not own the key",
-        );
-    }
-    complete
 }
 
 /// The state of a group and the time in it.
@@ -129,15 +125,13 @@ pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
         }
         "paused" => {
             let tenant = (!group["tenant"].is_null()).then(|| {
-                let words = format!("resume --tenant={}", shell_word(&key_name(&group["tenant"])));
+                let words = format!("resume {}", tenants::option(&group["tenant"]));
                 format!("if its tenant is paused: {}", server.command(&words))
             });
             let all = format!("if all keys are paused: {}", server.command("resume --all"));
             vec![tenant, Some(all), skip()]
         }
-        "parked" | "cascading" => {
-            vec![Some("after fixing the cause, redrive it on the admin page or with `procession parked` or `dead`".to_owned())]
-        }
+        "parked" | "cascading" => vec![keyed("after fixing the cause", "redrive")],
         _ => Vec::new(),
     };
     lines.into_iter().flatten().collect()

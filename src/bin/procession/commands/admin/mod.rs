@@ -2,10 +2,12 @@
 
 mod answer;
 mod keys;
+mod letters;
 mod outbox;
 mod seek;
 mod server;
 mod status;
+mod tenants;
 mod timers;
 
 use self::server::{Server, ServerArgs};
@@ -21,6 +23,8 @@ use crate::output::Output;
   export PROCESSION_ADMIN_URL=http://10.0.0.7:9464
   procession admin status
   procession admin pause order-17
+  procession admin limit --tenant acme --turns-per-second 100 --shared
+  procession admin redrive --tenant acme
   procession admin seek --to -1h --execute
   procession admin outbox retry order-17
   procession admin timers cancel order-17 unpaid --execute")]
@@ -37,12 +41,17 @@ enum Command {
     Status,
     /// Say what a key is doing, and in which member
     Explain(keys::KeyArgs),
+    /// Say what a tenant is doing, and show its limits and dead letters
+    Tenant(tenants::TenantArgs),
     /// Start no more turns of a key, a tenant, a partition or all keys; a running turn continues
     Pause(keys::TargetArgs),
     /// End a pause
     Resume(keys::TargetArgs),
+    Limit(tenants::LimitArgs),
     /// Run the failed record of a blocked key again
     Retry(keys::KeyArgs),
+    Redrive(letters::RedriveArgs),
+    Discard(letters::DiscardArgs),
     Seek(seek::SeekArgs),
     Skip(seek::SkipArgs),
     Outbox(outbox::Args),
@@ -54,9 +63,13 @@ pub(crate) fn run(args: Args, out: Output) -> Result<(), CliError> {
     match &args.command {
         Command::Status => status::run(&server, out),
         Command::Explain(args) => keys::explain(&server, args, out),
+        Command::Tenant(args) => tenants::show(&server, args, out),
         Command::Pause(args) => keys::set_paused(&server, args, true, out),
         Command::Resume(args) => keys::set_paused(&server, args, false, out),
+        Command::Limit(args) => tenants::limit(&server, args, out),
         Command::Retry(args) => keys::retry(&server, args, out),
+        Command::Redrive(args) => letters::redrive(&server, args, out),
+        Command::Discard(args) => letters::discard(&server, args, out),
         Command::Seek(args) => seek::seek(&server, args, out),
         Command::Skip(args) => seek::skip(&server, args, out),
         Command::Outbox(args) => outbox::run(&server, args, out),

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::answer::{age, items, key_name, text, words};
 use super::keys::{remedies, state};
 use super::server::{Query, Server};
+use super::tenants;
 use crate::error::CliError;
 use crate::output::phrases::count;
 use crate::output::table::Side::{Left, Right};
@@ -44,8 +45,12 @@ pub(super) fn run(server: &Server, out: Output) -> Result<(), CliError> {
 }
 
 fn describe(server: &Server, view: &Value) -> String {
-    let keys = match [keys(server, view), parked(view)].concat() {
-        none if none.is_empty() => "no stuck key was found\n".to_owned(),
+    let keys = match [keys(server, view), letters(server, view)].concat() {
+        none if none.is_empty() => {
+            let is_stopped = |it: &Value| it["state"] != "active";
+            let other = if items(&view["tenants"]).iter().any(is_stopped) { " other" } else { "" };
+            format!("no{other} stuck key was found\n")
+        }
         keys => keys,
     };
     let sections = [summary(view), members(view), partitions(view), tenants(view), keys];
@@ -61,8 +66,17 @@ fn summary(view: &Value) -> String {
     let partitions = items(&view["partitions"]);
     let lag = partitions.iter().filter_map(|it| it["lag"].as_u64()).fold(0, u64::saturating_add);
     let is_exact = view["complete"] != false && partitions.iter().all(|it| it["lag"].is_u64());
-    let groups = ["running", "waiting", "blocked", "parked"];
-    let groups = groups.map(|state| format!("{} {state}", text(&view["groups"][state])));
+    let groups = [
+        ("running", &["running"][..]),
+        // For a worker or their tenant, for a time, for a pause or a breaker, and for an earlier partition.
+        ("waiting", &["ready", "waiting", "deferred", "at_barrier"]),
+        ("blocked", &["blocked"]),
+        ("parked", &["parked"]),
+    ];
+    let groups = groups.map(|(label, fields)| {
+        let counts = fields.iter().filter_map(|it| view["groups"][it].as_u64());
+        format!("{} {label}", counts.fold(0, u64::saturating_add))
+    });
     let mut lines = vec![format!(
         "subscription \"{}\": {health}; lag {}{lag}; keys: {}",
         text(&view["subscription"]),
@@ -76,6 +90,9 @@ fn summary(view: &Value) -> String {
         let names: Vec<_> = items(&view[field]).iter().map(key_name).collect();
         lines.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
     }
+    let stored = items(&view["controls"]).iter().filter(|it| it["kind"] == "limit_tenant");
+    let names = Vec::from_iter(stored.map(|it| key_name(&it["name"]))).join(", ");
+    lines.extend((!names.is_empty()).then(|| format!("tenants with stored limits: {names}")));
     lines.join("\n") + "\n"
 }
 
@@ -131,30 +148,45 @@ fn tenants(view: &Value) -> String {
     let mut table =
         Table::new([("TENANT", Left), ("KEYS", Right), ("RUNNING", Right), ("STATE", Left)]);
     for it in items(&view["tenants"]) {
-        let error = it["circuit_error"]
-            .is_string()
-            .then(|| format!("last error: {}", text(&it["circuit_error"])));
-        let cells =
-            [key_name(&it["name"]), text(&it["groups"]), text(&it["running"]), words(&it["state"])];
-        table.row(cells, Vec::from_iter(error));
+        let [keys, running] = ["groups", "running"].map(|field| text(&it[field]));
+        let cells = [key_name(&it["name"]), keys, running, tenants::state(it)];
+        table.row(cells, tenants::details(it));
     }
     table.print(None)
 }
 
-/// Parked keys are in the park log, so the view only counts them.
-fn parked(view: &Value) -> String {
-    match view["groups"]["parked"].as_u64().unwrap_or_default() {
-        0 => String::new(),
-        keys => format!(
-            "{}; see the admin page, or run: procession parked list --log PARK_LOG\n",
-            count(keys, "parked key")
-        ),
+/// The view only counts them. Their log has the tenants, and is read only if there are any.
+fn letters(server: &Server, view: &Value) -> String {
+    let counts = items(&view["partitions"]).iter().filter_map(|it| it["dead_letters"].as_u64());
+    let records = counts.fold(0, u64::saturating_add);
+    if records == 0 {
+        return String::new();
     }
+    let line = |records: u64, whose: &str, selector: &str| {
+        let command = server.command(&format!("redrive {selector}"));
+        format!("{}{whose}; after fixing the cause: {command}\n", count(records, "dead letter"))
+    };
+    let listed = server.get("dead-letters", Query::default().with("limit", 0)).unwrap_or_default();
+    let of_tenant = |it: &Value| {
+        let whose = format!(" of tenant \"{}\"", key_name(&it["name"]));
+        let records = it["dead_letters"].as_u64().unwrap_or_default();
+        let line = line(records, &whose, &tenants::option(&it["name"]));
+        format!("  {line}    last error: {}\n", text(&it["last_error"]))
+    };
+    let by_tenant: String =
+        items(&listed["tenants"]).iter().take(KEYS_MAX).map(of_tenant).collect();
+    line(records, "", "--all") + &by_tenant
 }
 
 /// The keys that run long or wait for more than a worker, oldest record first.
 fn keys(server: &Server, view: &Value) -> String {
+    // The table of tenants stands for the keys that wait with their whole tenant.
+    let has_stopped_tenant = |group: &Value| {
+        let tenant = items(&view["tenants"]).iter().find(|it| it["name"] == group["tenant"]);
+        tenant.is_some_and(|it| it["state"] == group["state"] || it["postponed_for"].is_number())
+    };
     let is_stuck = |it: &&Value| match it["state"].as_str().unwrap_or_default() {
+        "postponed" | "paused" | "circuit_open" => !has_stopped_tenant(it),
         "running" => {
             it["state_age"].as_f64() >= Some(LONG_TURN_SECONDS) || it["attempts"].as_u64() > Some(1)
         }

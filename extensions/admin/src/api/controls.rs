@@ -1,0 +1,267 @@
+//! The routes that pause, resume and limit. Each is safe to repeat.
+//!
+//! A control of a key or a tenant is stored if the consumer has a log for controls. One replica stores it, and the
+//! others only read the log, so that a late request cannot undo a later control.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use procession_core::{Control, GroupKey, Handle, PartitionStatus, TenantLimits};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::consumers::Consumers;
+use crate::letters::require_running;
+use crate::params::{Params, optional_key, optional_tenant, required_tenant};
+use crate::peers::{Forwarded, Kind, LocalOnly, SharedPauses, Stamp, Target};
+use crate::refusal::Refusal;
+use crate::tenants;
+
+type Answer = Result<Json<Value>, Refusal>;
+
+/// Selects a key, a tenant, a partition or, with none of them, the whole consumer.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PauseParams {
+    consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
+    partition: Option<u32>,
+    log: Option<String>,
+}
+
+pub(crate) async fn pause(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(shared): Extension<Arc<SharedPauses>>,
+    forwarded: Option<Extension<Forwarded>>,
+    local: Option<Extension<LocalOnly>>,
+    Params(params): Params<PauseParams>,
+) -> Answer {
+    let forwarded = forwarded.as_deref();
+    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: true };
+    request.run(&consumers, &shared).await
+}
+
+pub(crate) async fn resume(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(shared): Extension<Arc<SharedPauses>>,
+    forwarded: Option<Extension<Forwarded>>,
+    local: Option<Extension<LocalOnly>>,
+    Params(params): Params<PauseParams>,
+) -> Answer {
+    let forwarded = forwarded.as_deref();
+    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: false };
+    request.run(&consumers, &shared).await
+}
+
+struct PauseRequest<'a> {
+    params: PauseParams,
+    forwarded: Option<&'a Forwarded>,
+    is_local: bool,
+    paused: bool,
+}
+
+enum PauseTarget {
+    Consumer,
+    Partition(Box<PartitionStatus>),
+    Named(Kind, GroupKey),
+}
+
+impl PauseRequest<'_> {
+    async fn run(&self, consumers: &Consumers, shared: &SharedPauses) -> Answer {
+        let handle = consumers.select(self.params.consumer.as_deref())?;
+        let changed = match (pause_target(handle, &self.params).await?, self.paused) {
+            (PauseTarget::Consumer, true) => handle.pause(),
+            (PauseTarget::Consumer, false) => handle.resume(),
+            (PauseTarget::Partition(it), true) if it.draining && self.forwarded.is_some() => {
+                let message = "the partition is moving to another member; repeat the request";
+                return Err(Refusal::new(StatusCode::CONFLICT, message));
+            }
+            (PauseTarget::Partition(it), true) => handle.pause_partition(it.partition),
+            (PauseTarget::Partition(it), false) => handle.resume_partition(it.partition),
+            (PauseTarget::Named(kind, name), _) => {
+                return self.run_named(handle, shared, kind, name).await;
+            }
+        };
+        Ok(Json(json!({"changed": changed})))
+    }
+
+    /// A pause is either stored or kept in memory. A resume ends both kinds.
+    async fn run_named(
+        &self,
+        handle: &Handle,
+        shared: &SharedPauses,
+        kind: Kind,
+        name: GroupKey,
+    ) -> Answer {
+        let (paused, control) = (self.paused, kind.control(name.clone(), self.paused));
+        let is_stored = !self.is_local && handle.stored_controls().is_some();
+        if self.is_local && !paused && !is_in_force(handle, &control) {
+            let message = "the pause is stored for all replicas; resume it without `local=true`";
+            return Err(Refusal::new(StatusCode::CONFLICT, message));
+        }
+        let mut answer = json!({"stored": is_stored});
+        if kind == Kind::Tenant {
+            answer["known"] = json!(tenants::is_known_here(handle, &name)?);
+        }
+        let mut changed = is_stored && store(handle, control, self.forwarded).await?;
+        let apply = || kind.set_paused(handle, name.clone(), paused).map_err(Refusal::of_control);
+        let consumer = self.params.consumer.as_deref().unwrap_or_else(|| handle.subscription());
+        let target = Target { consumer: consumer.to_owned(), kind, name: name.as_bytes().to_vec() };
+        let version = self.forwarded.and_then(|it| it.version);
+        let stamp = version.map(|version| Stamp { version, paused, stored: is_stored && paused });
+        match stamp {
+            Some(stamp) if stamp.stored => shared.learn(target, stamp),
+            Some(stamp) => changed |= shared.set(&target, stamp, apply)?,
+            None if is_stored && paused => {}
+            None => changed |= apply()?,
+        }
+        answer["changed"] = json!(changed);
+        Ok(Json(answer))
+    }
+}
+
+/// Returns whether this call changed the stored controls. Either way, this member follows them afterwards.
+async fn store(
+    handle: &Handle,
+    control: Control,
+    forwarded: Option<&Forwarded>,
+) -> Result<bool, Refusal> {
+    if !forwarded.is_some_and(|it| it.stored) {
+        return handle.store_control(control).await.map_err(Refusal::of_control);
+    }
+    handle.refresh_controls().await?;
+    if !is_in_force(handle, &control) {
+        let message = "a later control has replaced this one, or the log for controls differs";
+        return Err(Refusal::new(StatusCode::CONFLICT, message));
+    }
+    Ok(false)
+}
+
+fn is_in_force(handle: &Handle, control: &Control) -> bool {
+    let has = |control: &Control| handle.stored_controls().is_some_and(|it| it.contains(control));
+    match control {
+        Control::ResumeGroup(name) => !has(&Control::PauseGroup(name.clone())),
+        Control::ResumeTenant(name) => !has(&Control::PauseTenant(name.clone())),
+        Control::LimitTenant(name, limits) => {
+            tenants::stored_limits(handle, name).unwrap_or_default() == *limits
+        }
+        pause => has(pause),
+    }
+}
+
+async fn pause_target(handle: &Handle, params: &PauseParams) -> Result<PauseTarget, Refusal> {
+    require_running(handle)?;
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    let tenant = optional_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    match (key, tenant, params.partition, params.log.as_deref()) {
+        (None, None, None, None) => Ok(PauseTarget::Consumer),
+        (Some(key), None, None, None) => Ok(PauseTarget::Named(Kind::Key, key)),
+        (None, Some(name), None, None) => Ok(PauseTarget::Named(Kind::Tenant, name)),
+        (None, None, Some(number), log) => {
+            owned_partition(handle, number, log).await.map(PauseTarget::Partition)
+        }
+        _ => Err(Refusal::bad_request(
+            "set either a key, a tenant, or `partition` with an optional `log`",
+        )),
+    }
+}
+
+async fn owned_partition(
+    handle: &Handle,
+    number: u32,
+    log: Option<&str>,
+) -> Result<Box<PartitionStatus>, Refusal> {
+    let mut owned = handle.status().await.partitions;
+    owned.retain(|it| it.partition.number() == number && log.is_none_or(|log| it.log == log));
+    match &owned[..] {
+        [only] => Ok(Box::new(only.clone())),
+        [] => Err(Refusal::new(
+            StatusCode::NOT_FOUND,
+            format!(
+                "this member does not own partition {number}; /api/subscription lists the owners"
+            ),
+        )),
+        _ => {
+            Err(Refusal::bad_request(format!("several logs have a partition {number}; set `log`")))
+        }
+    }
+}
+
+/// Changes the stored limits that are given, and keeps the others.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LimitParams {
+    consumer: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
+    weight: Option<u32>,
+    concurrency: Option<usize>,
+    turns_per_second: Option<f64>,
+    burst: Option<u32>,
+    shared: Option<bool>,
+    /// Removes the stored limits first.
+    #[serde(default)]
+    reset: bool,
+    /// Accepts an unknown tenant. Only the layer that asks the peers can tell that it is one.
+    #[serde(default, rename = "force")]
+    _force: bool,
+}
+
+pub(crate) async fn limit(
+    State(consumers): State<Arc<Consumers>>,
+    forwarded: Option<Extension<Forwarded>>,
+    local: Option<Extension<LocalOnly>>,
+    Params(params): Params<LimitParams>,
+) -> Answer {
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let name = required_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    require_running(handle)?;
+    tenants::require_tenants(handle)?;
+    if local.is_some() {
+        return Err(Refusal::bad_request(
+            "limits are stored for all replicas; remove `local=true`",
+        ));
+    }
+    tenants::require_controls(handle)?;
+    // Another replica may have just stored limits that this request must keep.
+    handle.refresh_controls().await?;
+    let limits = params.applied_to(tenants::stored_limits(handle, &name))?;
+    let control = Control::LimitTenant(name.clone(), limits);
+    let changed = store(handle, control, forwarded.as_deref()).await?;
+    let limits = tenants::status(handle, &name)?.map(|it| it.limits);
+    Ok(Json(json!({"changed": changed, "stored": true, "limits": limits})))
+}
+
+impl LimitParams {
+    fn applied_to(&self, stored: Option<TenantLimits>) -> Result<TenantLimits, Refusal> {
+        let is_zero = [self.weight, self.burst].contains(&Some(0)) || self.concurrency == Some(0);
+        if is_zero || self.turns_per_second.is_some_and(|rate| rate <= 0.0 || !rate.is_finite()) {
+            let message = "a limit must be a number above 0; to stop a tenant, pause it";
+            return Err(Refusal::bad_request(message));
+        }
+        let mut given = vec![
+            ("weight", json!(self.weight)),
+            ("concurrency", json!(self.concurrency)),
+            ("turns_per_second", json!(self.turns_per_second)),
+            ("burst", json!(self.burst)),
+            ("shared", json!(self.shared)),
+        ];
+        given.retain(|(_, value)| !value.is_null());
+        if given.is_empty() && !self.reset {
+            return Err(Refusal::bad_request(
+                "set `turns_per_second`, `shared`, `burst`, `concurrency`, `weight` or `reset=true`",
+            ));
+        }
+        let mut limits = json!(stored.filter(|_| !self.reset).unwrap_or_default());
+        for (name, value) in given {
+            limits[name] = value;
+        }
+        TenantLimits::deserialize(limits)
+            .map_err(|error| Refusal::bad_request(format!("the limits are invalid: {error}")))
+    }
+}

@@ -1,0 +1,65 @@
+//! Finds the dead letters of one subscription.
+
+use std::cmp::Reverse;
+
+use axum::http::StatusCode;
+use procession_core::{GroupKey, GroupLetters, Handle, HealthProblem, Letters};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::refusal::Refusal;
+
+/// The groups with unfinished dead letters, each with its log. Subscriptions can share a log, and an action
+/// must not touch the entries of another.
+pub(crate) async fn list(handle: &Handle) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
+    let logs = handle.letters();
+    require_running(handle)?;
+    let mut groups = Vec::new();
+    for log in logs {
+        let entries = log.list().await?.into_iter();
+        let own = entries.filter(|it| *it.origin.subscription == *handle.subscription());
+        groups.extend(own.map(|entry| (log.clone(), entry)));
+    }
+    Ok(groups)
+}
+
+/// The unfinished dead letters of a tenant.
+#[derive(Debug, Serialize)]
+pub(crate) struct Totals {
+    name: GroupKey,
+    groups: usize,
+    dead_letters: u64,
+    /// Of the key that failed last.
+    last_error: Value,
+}
+
+/// The tenants with the most keys first.
+pub(crate) fn by_tenant(all: &[(Letters, GroupLetters)]) -> Vec<Totals> {
+    let mut entries = Vec::from_iter(all.iter().map(|(_, entry)| entry));
+    entries.sort_by_key(|it| (it.tenant.as_ref().map(GroupKey::as_bytes), Reverse(it.head.at)));
+    let sum_up = |own: &[&GroupLetters]| {
+        Some(Totals {
+            name: own[0].tenant.clone()?,
+            groups: own.len(),
+            dead_letters: own.iter().map(|it| it.letters).sum(),
+            last_error: json!(own[0].head.error),
+        })
+    };
+    let mut totals =
+        Vec::from_iter(entries.chunk_by(|a, b| a.tenant == b.tenant).filter_map(sum_up));
+    totals.sort_by_key(|it| Reverse((it.groups, it.dead_letters)));
+    totals
+}
+
+pub(crate) async fn of_tenant(handle: &Handle, name: &GroupKey) -> Result<Option<Totals>, Refusal> {
+    Ok(by_tenant(&list(handle).await?).into_iter().find(|it| it.name == *name))
+}
+
+/// The handle of a stopped consumer ignores actions and has no logs, which must not look like success.
+pub(crate) fn require_running(handle: &Handle) -> Result<(), Refusal> {
+    if handle.health().problems.iter().any(|it| matches!(it, HealthProblem::Stopped { .. })) {
+        let message = "the consumer has stopped; restart it, or use the CLI";
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+    }
+    Ok(())
+}
