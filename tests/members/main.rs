@@ -9,6 +9,7 @@ mod site;
 
 mod added;
 mod attacks;
+mod backends;
 mod churn;
 mod claims;
 mod ends;
