@@ -68,7 +68,11 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("reclaim", saw!(Event::Reclaimed)),
     ];
     let outputs = outputs.into_iter().filter(|_| scenario.has(Feature::Outputs));
-    let stored = scenario.has(Feature::StoredControls);
-    let stored = stored.then(|| ("stored pause", saw!(Event::StoredPause(..))));
+    let stored = [
+        ("stored pause", saw!(Event::StoredPause(..))),
+        ("tenant discard", outcome.fired.contains("tenant discard")),
+        ("tenant redrive", outcome.fired.contains("tenant redrive")),
+    ];
+    let stored = stored.into_iter().filter(|_| scenario.has(Feature::StoredControls));
     noted.chain(seen).chain(outputs).chain(stored).collect()
 }

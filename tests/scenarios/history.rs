@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use procession::{ErrorKind, Offset, Partition};
 
-use crate::scenario::{Command, Id, Key};
+use crate::scenario::{Command, Id, Key, Keys};
 
 pub(crate) type Member = usize;
 pub(crate) type Place = (Partition, Offset);
@@ -56,7 +56,7 @@ pub(crate) enum Reply {
     /// The error; empty if there was nothing to act on.
     Refused(String),
     Discarded {
-        key: Option<Key>,
+        keys: Keys,
         letters: Vec<Listed>,
         count: u64,
     },

@@ -58,12 +58,13 @@ fn every_receipt_and_command_is_honoured_with_a_delay() {
 }
 
 #[test]
-fn stored_controls_are_obeyed_through_kills_and_rebalances() {
+fn stored_controls_and_tenant_commands_are_obeyed_through_kills_and_rebalances() {
     let seeds = seeds(0..40);
     let is_sample = seeds.end - seeds.start >= 40;
     let coverage =
         check(seeds, |seed| Scenario::draw(seed, false).with_options().with_stored_controls());
-    assert!(coverage["stored pause"] > 0 || !is_sample, "{coverage:?}");
+    let features = ["stored pause", "tenant discard", "tenant redrive"];
+    assert!(features.iter().all(|it| coverage[it] > 0) || !is_sample, "{coverage:?}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use procession::{Budget, Error, Handle, Letters, SeekTo, Want};
 use crate::controls;
 use crate::history::{Event, Listed, Member, Replays, Reply};
 use crate::logs::Logs;
-use crate::scenario::{Command, Feature, Id, Key};
+use crate::scenario::{Command, Feature, Id, Key, Keys, tenant_of};
 use crate::world::{World, decode, encode};
 
 pub(crate) struct Operator {
@@ -60,7 +60,20 @@ impl Operator {
                     Some(key) => api.discard(key.to_string()).await?,
                     None => api.discard_all().await?,
                 };
-                if count == 0 { nothing } else { Reply::Discarded { key, letters, count } }
+                let keys = key.map_or(Keys::All, Keys::One);
+                if count == 0 { nothing } else { Reply::Discarded { keys, letters, count } }
+            }
+            Command::DiscardTenant(key) => {
+                let (keys, letters) = self.list_tenant(key).await;
+                let count = api.of_tenant(tenant_of(key)).discard_all().await?;
+                self.world.fire("tenant discard");
+                if count == 0 { nothing } else { Reply::Discarded { keys, letters, count } }
+            }
+            Command::RedriveTenant(key) => {
+                let (_, letters) = self.list_tenant(key).await;
+                let count = api.of_tenant(tenant_of(key)).redrive_all().await?;
+                self.world.fire("tenant redrive");
+                if count == 0 { nothing } else { Reply::Redriven(letters) }
             }
             Command::Redrive(key) => {
                 let letters = self.list(key).await;
@@ -137,6 +150,13 @@ impl Operator {
                 if is_trimmed { Reply::Trimmed } else { nothing }
             }
         })
+    }
+
+    /// The keys and the unfinished letters of a key's tenant.
+    async fn list_tenant(&self, key: Key) -> (Keys, Vec<Listed>) {
+        let (keys, mut letters) = (Keys::Tenant(tenant_of(key)), self.list(None).await);
+        letters.retain(|letter| keys.contains(letter.key));
+        (keys, letters)
     }
 
     async fn letter(&self, key: Key, nth: usize) -> Option<Listed> {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use procession::{ErrorKind, Offset};
 
 use crate::history::{Event, Fault, Listed, Member, Place, Replays, Reply, Version};
-use crate::scenario::{Feature, Id, Key, OnFailure, Scenario};
+use crate::scenario::{Feature, Id, Key, Keys, OnFailure, Scenario};
 
 const SKIPPED: Need = Need::Never("ran after a skip");
 const LETTER_SKIPPED: Need = Need::Never("ran after its letter was skipped");
@@ -212,7 +212,8 @@ impl<'a> Model<'a> {
             Event::Paused(member, key) => _ = self.pauses.entry((*member, *key)).or_default(),
             Event::Resumed(member, key) => _ = self.pauses.remove(&(*member, *key)),
             Event::StoredPause(member, key) => {
-                self.stored_pauses.entry((*member, *key)).or_insert(self.scenario.is_simulated());
+                let is_strict = self.scenario.is_simulated();
+                self.stored_pauses.entry((*member, *key)).or_insert(is_strict);
             }
             Event::StoredResume(key) => self.stored_pauses.retain(|(_, it), _| it != key),
             Event::Returned(reply) => self.returned(reply),
@@ -395,14 +396,16 @@ impl<'a> Model<'a> {
 
     /// Until it returns, a command for a key can cover any record that may have become a letter.
     fn in_flight(&mut self, reply: &Reply) {
-        let (key, letters, cover): (_, _, fn(&mut Record)) = match reply {
+        let (keys, letters, cover): (_, _, fn(&mut Record)) = match reply {
             Reply::Discarded { letters, count, .. } if self.is_complete(letters, *count) => {
                 return self.update(letters, Record::make_optional);
             }
-            Reply::Discarded { key, letters, .. } => (*key, letters, Record::make_optional),
+            Reply::Discarded { keys, letters, .. } => (*keys, letters, Record::make_optional),
             Reply::Released(key, letters) => {
                 self.released.insert(*key);
-                (Some(*key), letters, |it| it.detached |= matches!(it.need, Need::Must | Need::May))
+                (Keys::One(*key), letters, |it| {
+                    it.detached |= matches!(it.need, Need::Must | Need::May)
+                })
             }
             _ => return,
         };
@@ -412,9 +415,7 @@ impl<'a> Model<'a> {
             }
             _ => BTreeSet::new(),
         };
-        for (id, record) in
-            self.records.iter_mut().filter(|it| key.is_none_or(|key| it.1.key == key))
-        {
+        for (id, record) in self.records.iter_mut().filter(|it| keys.contains(it.1.key)) {
             let is_listed = letters.iter().any(|it| it.id == *id && record.has(it));
             let is_letter =
                 is_listed || record.failed && matches!(record.need, Need::Must | Need::May);

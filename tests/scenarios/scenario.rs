@@ -121,6 +121,9 @@ pub(crate) enum Handling {
 pub(crate) enum Command {
     Discard(Option<Key>),
     Redrive(Option<Key>),
+    /// For the tenant of this key.
+    DiscardTenant(Key),
+    RedriveTenant(Key),
     Release(Key),
     /// Skips the key's nth dead letter, modulo their number.
     SkipLetter(Key, usize),
@@ -139,6 +142,24 @@ pub(crate) enum Command {
     Resume(Key),
     /// Stores a concurrency for the key's tenant; 0 removes it.
     Limit(Key, usize),
+}
+
+/// The keys that a command concerns.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Keys {
+    All,
+    One(Key),
+    Tenant(&'static str),
+}
+
+impl Keys {
+    pub(crate) fn contains(self, key: Key) -> bool {
+        match self {
+            Self::All => true,
+            Self::One(only) => key == only,
+            Self::Tenant(tenant) => tenant_of(key) == tenant,
+        }
+    }
 }
 
 impl Scenario {
@@ -240,15 +261,28 @@ impl Scenario {
         self
     }
 
-    /// Adds stored controls among the steps, often followed by a change of the members.
+    /// Adds stored controls among the steps, often followed by a change of the members. With tenants, commands for a key
+    /// take its tenant instead.
     pub(crate) fn with_stored_controls(mut self) -> Self {
         let mut random = Rng::with_seed(self.seed ^ (23 << 32));
         self.features.insert(Feature::StoredControls);
+        if !self.has(Feature::Slots) && random.bool() {
+            self.features.extend([Feature::Tenants, Feature::TenantPauses]);
+        }
+        let has_tenants = self.has(Feature::Tenants);
+        for step in self.steps.iter_mut().filter(|_| has_tenants) {
+            let (Step::Run(command) | Step::Race(command)) = step else { continue };
+            *command = match *command {
+                Command::Discard(Some(key)) => Command::DiscardTenant(key),
+                Command::Redrive(Some(key)) => Command::RedriveTenant(key),
+                other => other,
+            };
+        }
         for _ in 0..if self.is_simulated() { random.u8(3..10) } else { 3 } {
             let (at, key) = (random.usize(1..=self.steps.len()), random.u8(..5));
             let command = match random.u8(..6) {
                 0..3 => Command::Pause(key),
-                3 if self.has(Feature::Tenants) => Command::Limit(key, random.usize(..3)),
+                3 if has_tenants => Command::Limit(key, random.usize(..3)),
                 _ => Command::Resume(key),
             };
             let mut steps =

@@ -56,8 +56,9 @@ impl Controls {
     }
 
     pub(super) fn load(&mut self, entries: &BTreeMap<String, String>) -> Loaded {
-        let gone = self.stored.extract_if(.., |name, _| !entries.contains_key(name));
+        let gone = self.stored.iter().filter(|(name, _)| !entries.contains_key(*name));
         let mut changes: Vec<_> = gone.map(|(_, control)| control.removal()).collect();
+        self.stored.retain(|name, _| entries.contains_key(name));
         let (mut unknown, reported) = (Vec::new(), std::mem::take(&mut self.unknown));
         for (name, value) in entries {
             let Some(control) = decode(name, value) else {
