@@ -206,6 +206,8 @@ fn bad_urls_and_secrets_are_refused_without_being_shown() {
         (other("127.0.0.1:8080"), 2, "expected a URL"),
         (other("ftp://127.0.0.1/"), 2, "expected a URL"),
         (other("http://127.0.0.1:99999/?hunter2"), 2, "expected a URL"),
+        (other("htp://127.0.0.1/hunter2"), 2, "expected a URL"),
+        (consume(&server, "--http-secret-file whsec_hunter2"), 1, "name a file"),
         (other("http://me:hunter2@127.0.0.1/"), 2, "no user or password"),
         (consume(&server, "--exec true"), 2, "cannot be used with"),
         (consume(&server, "--http-token-file words"), 1, "one word"),

@@ -160,9 +160,52 @@ fn a_body_that_never_ends_is_cut_off() {
     });
     let folder = Folder::new();
     folder.send("log", &[("endless", "200"), ("endless", "400"), ("slow", "200"), ("slow", "400")]);
-    to_end(&folder, &server, "--park parked").ok();
+    let ended = to_end(&folder, &server, "--park parked");
+    assert!(ended.code == Some(0) && ended.err.contains("cut off a long or slow"), "{ended:?}");
     assert_eq!(server.requests().len(), 4);
     assert_eq!(parked_keys(&folder), ["endless", "slow"]);
+    let slow: Vec<_> = server.requests().into_iter().filter(|it| it.key() == "slow").collect();
+    assert!(slow[1].at - slow[0].at >= Duration::from_secs(9));
+}
+
+#[test]
+fn a_success_whose_body_breaks_off_or_times_out_is_retried() {
+    let server = Server::start(|it| match it.number {
+        0 => Reply::Raw("HTTP/1.1 200 X\r\ntransfer-encoding: chunked\r\n\r\nbroken\r\n".into()),
+        1 => Reply::Stalled(200),
+        _ => status(200),
+    });
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1"), ("a", "2")]);
+    to_end(&folder, &server, "--timeout 3s").ok();
+    assert_eq!(server.bodies(), ["1", "1", "1", "2"]);
+}
+
+#[test]
+fn a_few_keys_that_do_not_reach_the_service_are_an_outage() {
+    // 0 is a broken connection, and 400 a plain request to a TLS port.
+    for code in [0, 400, 502, 503, 504] {
+        let server = Server::start(move |it| match (it.number, code) {
+            (8.., _) => status(200),
+            (_, 0) => Reply::Close,
+            _ => reply(code, "", "The plain HTTP request was sent to HTTPS port"),
+        });
+        let folder = Folder::new();
+        folder.send("log", &[("a", "1"), ("b", "2")]);
+        folder.write("c.toml", "retry_initial = \"1s\"");
+        to_end(&folder, &server, "--park parked --attempts 2 --concurrency 1 --config c.toml").ok();
+        assert_eq!((server.requests().len(), parked_keys(&folder).len()), (10, 0), "{code}");
+    }
+}
+
+#[test]
+fn the_path_and_the_query_are_hidden_where_a_response_repeats_them() {
+    let body = "Cannot POST /orders/pathsecret: pathsecret or querysecret is unknown";
+    let (folder, server) = (Folder::new(), Server::start(move |_| reply(422, "", body)));
+    folder.send("log", &[("a", "1")]);
+    let url = format!("{}/pathsecret?v=1&key=querysecret", server.url());
+    let ended = folder.run(&format!("consume log --subscription s --until-end --http {url}"));
+    assert!(ended.err.contains("Cannot POST (hidden): (hidden) or (hidden) is"), "{ended:?}");
 }
 
 #[test]

@@ -58,6 +58,23 @@ fn an_outage_clears_readiness_but_not_liveness_and_parks_nothing() {
 }
 
 #[test]
+fn with_tenants_an_outage_of_two_clears_readiness_and_that_of_one_does_not() {
+    let server = Server::start(|it| status(if it.key().starts_with("good") { 200 } else { 401 }));
+    let folder = Folder::new();
+    folder.send("log", &[("good/1", "1")]);
+    folder.write("c.toml", "tenant_separator = \"/\"");
+    let sidecar = Sidecar::start(&folder, &consume(&server, &format!("{ADMIN} --config c.toml")));
+    server.wait_for(1);
+    folder.pipe("k,n\nx/a,1\nx/b,2\n", "send log --key k").ok();
+    server.wait_for(5);
+    assert!(sidecar.is("ready"));
+    folder.pipe("k,n\ny/a,1\n", "send log --key k").ok();
+    wait_until(|| !sidecar.is("ready"));
+    assert!(sidecar.is("live"));
+    sidecar.stop();
+}
+
+#[test]
 fn sigterm_waits_for_the_running_request_and_commits_it() {
     let may_answer = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&may_answer);

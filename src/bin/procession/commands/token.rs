@@ -31,9 +31,17 @@ pub(super) fn read_secret(
     };
     let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
     let cause = match read {
-        Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => return Ok(Some(token)),
+        Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => {
+            // Windows editors write a byte order mark.
+            return Ok(Some(token.trim_start_matches('\u{feff}').to_owned()));
+        }
         Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
         Err(error) => error.to_string(),
     };
+    if path.to_string_lossy().starts_with("whsec_") {
+        return Err(
+            format!("cannot read {what}: name a file that contains it, or set {variable}").into()
+        );
+    }
     Err(format!("cannot read {what} from {}: {cause}", path.display()).into())
 }

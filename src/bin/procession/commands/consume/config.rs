@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 use std::path::Path;
 use std::time::Duration;
 
-use procession::ConsumerSettings;
+use procession::{ConsumerSettings, GroupKey};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
@@ -75,7 +75,12 @@ impl Config {
     pub(super) fn read(path: &Path) -> Result<Self, CliError> {
         let failed = |cause: String| format!("cannot read {}: {cause}", path.display());
         let text = File::open(path).and_then(|it| io::read_to_string(it.take(FILE_BYTES_MAX + 1)));
-        let text = text.map_err(|e| failed(e.to_string()))?;
+        let text = text.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => {
+                failed("it is not UTF-8; save it in that encoding".into())
+            }
+            _ => failed(error.to_string()),
+        })?;
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(failed(format!("it is longer than {FILE_BYTES_MAX} bytes")).into());
         }
@@ -91,9 +96,23 @@ impl Config {
             .into_iter()
             .partition(|(key, _)| OWN_KEYS.contains(&&**key.get_ref()));
         let from = |table| toml::Deserializer::from(Spanned::new(span.clone(), table));
+        let mut keys = library.keys().map(|key| key.get_ref());
+        if let Some(key) = keys.find(|key| key.starts_with("tenant_"))
+            && !own.contains_key("tenant_separator")
+            && ConsumerSettings::deserialize(from(library.clone())).is_ok()
+        {
+            return Err(toml::de::Error::custom(format!("`{key}` needs `tenant_separator`")));
+        }
         let settings = ConsumerSettings::deserialize(from(library))?;
         Ok(Self { settings, ..Self::deserialize(from(own))? })
     }
+}
+
+/// The part of the key before the `tenant_separator`.
+pub(super) fn tenant_of(key: &GroupKey, separator: &str) -> Option<GroupKey> {
+    let key: &[u8] = key.as_ref();
+    let end = key.windows(separator.len()).position(|it| it == separator.as_bytes())?;
+    Some(GroupKey::from(key[..end].to_vec()))
 }
 
 /// Omits the text of the line and any URL, which may have a password.
@@ -109,6 +128,9 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
                 message = format!("{message}, {key}");
             }
         }
+    }
+    if message.contains("escape") {
+        message.push_str("; write a Windows path in single quotes");
     }
     match error.span().and_then(|span| text.get(..span.start)) {
         Some(before) => format!("line {}: {message}", before.matches('\n').count() + 1),

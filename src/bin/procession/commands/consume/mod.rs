@@ -45,6 +45,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         subscription: &args.subscription,
         timeout: config.turn_timeout,
         record_headers: config.record_headers.clone(),
+        tenant_separator: config.tenant_separator.clone(),
         threads: settings::workers(&config),
     })?;
     if push.is_some() || args.log_format == LogFormat::Json {

@@ -1,10 +1,10 @@
 //! Sets up the consumer from the defaults, the configuration file and the options, in that order.
 
-use procession::{AbsentKey, CircuitBreaker, Class, ConsumerBuilder, GroupKey};
+use procession::{AbsentKey, CircuitBreaker, Class, ConsumerBuilder};
 use serde_json::json;
 
 use super::args::Args;
-use super::config::Config;
+use super::config::{Config, tenant_of};
 use super::logs::Logs;
 use crate::error::CliError;
 
@@ -58,11 +58,8 @@ fn with_keys(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
         None => builder.absent_key(AbsentKey::Serial),
     };
     if let Some(separator) = config.tenant_separator.clone() {
-        builder = builder.tenant(format!("before:{separator}"), move |key| {
-            let key: &[u8] = key.as_ref();
-            let end = key.windows(separator.len()).position(|it| it == separator.as_bytes())?;
-            Some(GroupKey::from(key[..end].to_vec()))
-        });
+        let name = format!("before:{separator}");
+        builder = builder.tenant(name, move |key| tenant_of(key, &separator));
     }
     // The names of these functions contain all that their results depend on.
     match config.ordering_header.is_some() || config.tenant_separator.is_some() {

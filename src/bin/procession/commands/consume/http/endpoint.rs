@@ -5,24 +5,26 @@ use std::io;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::select;
 use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::body::Bytes;
+use hyper::{Method, Request, StatusCode};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use procession::{Failure, Turn};
+use procession::{BoxError, Failure, Turn};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::connector::Connector;
 use super::credentials::Credentials;
 use super::event::Events;
-use super::response::{self, Meaning};
+use super::outage::Outage;
+use super::response::{self, Answer, Meaning};
 use super::url::Url;
+use crate::commands::consume::config::tenant_of;
 use crate::error::CliError;
 use crate::output::{info, names, note};
 
@@ -46,7 +48,10 @@ pub(crate) struct Endpoint {
     has_accepted: AtomicBool,
     /// While it is set, one task tries to connect.
     is_down: AtomicBool,
+    tenant_separator: Option<String>,
+    outage: Mutex<Outage>,
     has_warned_of_202: AtomicBool,
+    cut_off: Throttle,
     waits: Throttle,
     is_shutting_down: AtomicBool,
     shutdown: Notify,
@@ -59,6 +64,7 @@ impl Endpoint {
         events: Events,
         credentials: Credentials,
         timeout: Option<Duration>,
+        tenant_separator: Option<String>,
     ) -> Result<Self, CliError> {
         // An address that does not answer is an outage, so that must be known before the request times out.
         let connect_within = timeout.map_or(CONNECT_WITHIN, |it| CONNECT_WITHIN.min(it / 2));
@@ -77,7 +83,10 @@ impl Endpoint {
             serial: AtomicU64::new(1),
             has_accepted: AtomicBool::new(false),
             is_down: AtomicBool::new(true),
+            tenant_separator,
+            outage: Mutex::default(),
             has_warned_of_202: AtomicBool::new(false),
+            cut_off: Throttle::default(),
             waits: Throttle::default(),
             is_shutting_down: AtomicBool::new(false),
             shutdown: Notify::new(),
@@ -103,10 +112,13 @@ impl Endpoint {
 
     /// For readiness. With tenants, an outage opens only their breakers, which leaves the consumer ready.
     pub(crate) fn check(&self) -> Result<(), String> {
-        match self.is_down.load(Relaxed) {
-            true => Err("the endpoint does not accept connections".to_owned()),
-            false => Ok(()),
+        if self.is_down.load(Relaxed) {
+            return Err("the endpoint does not accept connections".to_owned());
         }
+        if self.outage().is_general(self.has_accepted.load(Relaxed)) {
+            return Err("the endpoint is unavailable".to_owned());
+        }
+        Ok(())
     }
 
     async fn wait_until_up(self: Arc<Self>) {
@@ -120,26 +132,25 @@ impl Endpoint {
     }
 
     pub(super) async fn post(self: Arc<Self>, turn: Turn) -> Result<(), Failure> {
-        let sending = self.client.request(self.request(&turn)?);
+        let exchange = self.exchange(self.request(&turn)?);
         let unanswered = Unanswered { endpoint: &self, turn: &turn };
         let answer = match self.timeout {
-            Some(limit) => timeout(limit, sending).await.map_err(|_| limit),
-            None => Ok(sending.await),
+            Some(limit) => timeout(limit, exchange).await.map_err(|_| limit),
+            None => Ok(exchange.await),
         };
         unanswered.dismiss();
         match answer {
-            Ok(Ok(response)) => self.judge(response).await,
-            Ok(Err(error)) => {
-                if error.is_connect() && !self.is_down.swap(true, Relaxed) {
-                    tokio::spawn(Arc::clone(&self).wait_until_up());
-                }
-                Err(self.failure_of(&error))
-            }
+            Ok(Ok(answer)) => self.judge(&answer, &turn),
+            Ok(Err(error)) => Err(self.failure_of(&*error, &turn)),
             Err(limit) => Err(Failure::transient(format!(
                 "{} did not answer within the timeout of {limit:?}",
                 self.url
             ))),
         }
+    }
+
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Answer, BoxError> {
+        Ok(response::read(self.client.request(request).await?).await?)
     }
 
     fn request(&self, turn: &Turn) -> Result<Request<Full<Bytes>>, Failure> {
@@ -154,46 +165,75 @@ impl Endpoint {
         Ok(request)
     }
 
-    async fn judge(&self, response: Response<Incoming>) -> Result<(), Failure> {
-        let (head, body) = response.into_parts();
-        let body = response::read(body).await;
+    fn judge(&self, answer: &Answer, turn: &Turn) -> Result<(), Failure> {
         let cause = || {
-            let secrets = self.credentials.token().into_iter().chain(self.url.query());
-            format!("{} answered {}", self.url, response::describe(head.status, &body, secrets))
+            let secrets = self.credentials.token().into_iter().chain(self.url.secrets());
+            let described = response::describe(answer.status, &answer.body, secrets);
+            format!("{} answered {described}", self.url)
         };
-        match Meaning::of(head.status, &head.headers, self.has_accepted.load(Relaxed)) {
+        match Meaning::of(answer, self.has_accepted.load(Relaxed)) {
             Meaning::Done => {
                 self.has_accepted.store(true, Relaxed);
-                if head.status == StatusCode::ACCEPTED
-                    && !self.has_warned_of_202.swap(true, Relaxed)
-                {
-                    note(&format!(
-                        "{} answered 202 Accepted, which counts as done; work that continues after \
-                         the answer is neither ordered nor retried",
-                        self.url
-                    ));
-                }
+                *self.outage() = Outage::default();
+                self.warn_of_early_success(answer, turn);
                 Ok(())
             }
             Meaning::Wait(delay) => {
-                self.waits.note(|| format!("waiting for {delay:?}, because {}", cause()));
+                let key = names::of_group(turn.group());
+                self.waits
+                    .note(|| format!("key {key}: waiting for {delay:?}, because {}", cause()));
                 Err(Failure::postpone_tenant(delay))
             }
-            Meaning::Unavailable => Err(Failure::unavailable(cause())),
+            Meaning::Unavailable => Err(self.unavailable(cause(), turn)),
+            Meaning::Unreached => Err(self.unreached(cause(), turn)),
             Meaning::Transient => Err(Failure::transient(cause())),
             Meaning::Permanent => Err(Failure::permanent(cause())),
         }
     }
 
-    fn failure_of(&self, error: &legacy::Error) -> Failure {
+    fn warn_of_early_success(&self, answer: &Answer, turn: &Turn) {
+        const LATER_WORK: &str =
+            "counts as done; work that continues after the answer is neither ordered nor retried";
+        let url = &self.url;
+        if answer.status == StatusCode::ACCEPTED && !self.has_warned_of_202.swap(true, Relaxed) {
+            note(&format!("{url} answered 202 Accepted, which {LATER_WORK}"));
+        }
+        if answer.is_cut_off {
+            let key = names::of_group(turn.group());
+            self.cut_off.note(|| {
+                format!("key {key}: cut off a long or slow response of {url}, which {LATER_WORK}")
+            });
+        }
+    }
+
+    fn failure_of(self: &Arc<Self>, error: &(dyn StdError + 'static), turn: &Turn) -> Failure {
         let (url, cause) = (&self.url, root_cause(error));
+        let is_connect = error.downcast_ref().is_some_and(legacy::Error::is_connect);
+        if is_connect && !self.is_down.swap(true, Relaxed) {
+            tokio::spawn(Arc::clone(self).wait_until_up());
+        }
         // The server speaks another protocol, or has refused the TLS session after the handshake.
         let is_foreign = cause.downcast_ref().is_some_and(hyper::Error::is_parse)
             || cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::InvalidData);
-        match error.is_connect() || is_foreign {
-            true => Failure::unavailable(format!("cannot connect to {url}: {cause}")),
-            false => Failure::transient(format!("the connection to {url} broke: {cause}")),
+        match is_connect || is_foreign {
+            true => self.unavailable(format!("cannot connect to {url}: {cause}"), turn),
+            false => self.unreached(format!("the connection to {url} broke: {cause}"), turn),
         }
+    }
+
+    fn unreached(&self, cause: String, turn: &Turn) -> Failure {
+        let is_outage = self.outage().unreached(turn.group().cloned());
+        if is_outage { self.unavailable(cause, turn) } else { Failure::transient(cause) }
+    }
+
+    fn unavailable(&self, cause: String, turn: &Turn) -> Failure {
+        let parts = turn.group().zip(self.tenant_separator.as_deref());
+        self.outage().unavailable(parts.and_then(|(key, separator)| tenant_of(key, separator)));
+        Failure::unavailable(cause)
+    }
+
+    fn outage(&self) -> MutexGuard<'_, Outage> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,6 +4,7 @@ mod connector;
 mod credentials;
 mod endpoint;
 mod event;
+mod outage;
 mod response;
 mod url;
 
@@ -18,7 +19,7 @@ use self::credentials::Credentials;
 pub(super) use self::credentials::{SECRET_VARIABLE, TOKEN_VARIABLE};
 pub(super) use self::endpoint::Endpoint;
 use self::event::Events;
-use self::url::Url;
+use self::url::{Url, UrlParser};
 use crate::error::CliError;
 
 #[derive(Debug, clap::Args)]
@@ -27,7 +28,7 @@ pub(super) struct HttpArgs {
     /// POST each record to this URL as a CloudEvent, instead of printing it
     ///
     /// The consumer joins its subscription once the endpoint accepts connections.
-    #[arg(long, value_name = "URL", group = "handler", value_parser = Url::parse)]
+    #[arg(long, value_name = "URL", group = "handler", value_parser = UrlParser)]
     http: Option<Url>,
     /// Read a bearer token from this file instead of PROCESSION_HTTP_TOKEN
     #[arg(long, value_name = "FILE", requires = "http", conflicts_with = "exec")]
@@ -44,6 +45,7 @@ pub(super) struct HttpSettings<'a> {
     pub(super) timeout: Option<Duration>,
     /// The record headers to send; all if `None`.
     pub(super) record_headers: Option<Vec<String>>,
+    pub(super) tenant_separator: Option<String>,
     pub(super) threads: usize,
 }
 
@@ -51,11 +53,12 @@ impl HttpArgs {
     /// `None` without `--http`. Does not connect.
     pub(super) fn open(&self, settings: HttpSettings<'_>) -> Result<Option<Push>, CliError> {
         let Some(url) = self.http.clone() else { return Ok(None) };
-        let HttpSettings { subscription, timeout, record_headers, threads } = settings;
+        let HttpSettings { subscription, timeout, record_headers, tenant_separator, threads } =
+            settings;
         let credentials =
             Credentials::read(self.http_token_file.as_deref(), self.http_secret_file.as_deref())?;
-        let endpoint =
-            Endpoint::new(url, Events::new(subscription, record_headers), credentials, timeout)?;
+        let events = Events::new(subscription, record_headers);
+        let endpoint = Endpoint::new(url, events, credentials, timeout, tenant_separator)?;
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .enable_all()

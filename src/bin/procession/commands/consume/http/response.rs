@@ -5,13 +5,16 @@ use std::time::{Duration, SystemTime};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::RETRY_AFTER;
-use hyper::{HeaderMap, StatusCode};
+use hyper::http::response::Parts;
+use hyper::{HeaderMap, Response, StatusCode};
 
 use crate::output::names;
 
 /// A longer or slower body is cut off, which closes its connection.
 const BODY_BYTES_MAX: usize = 64 << 10;
-const BODY_WITHIN: Duration = Duration::from_secs(1);
+const ERROR_BODY_WITHIN: Duration = Duration::from_secs(1);
+/// A service that streams its response may still be working.
+const SUCCESS_BODY_WITHIN: Duration = Duration::from_secs(10);
 /// The part of a body that an error keeps.
 const SHOWN_CHARS_MAX: usize = 300;
 const WAIT_DEFAULT: Duration = Duration::from_secs(1);
@@ -25,13 +28,16 @@ pub(super) enum Meaning {
     Wait(Duration),
     /// The endpoint is down or misconfigured, which says nothing about the record.
     Unavailable,
+    /// Transient, and a gateway may have answered because the service is down.
+    Unreached,
     Transient,
     Permanent,
 }
 
 impl Meaning {
-    /// `has_accepted` is whether any request has succeeded. Until then, a 404 probably means a wrong path.
-    pub(super) fn of(status: StatusCode, headers: &HeaderMap, has_accepted: bool) -> Self {
+    /// `has_accepted` is whether any request has succeeded. Until then, the path or the scheme may be wrong.
+    pub(super) fn of(answer: &Answer, has_accepted: bool) -> Self {
+        let Answer { status, headers, body, .. } = answer;
         match status.as_u16() {
             200..=299 => Self::Done,
             429 => Self::Wait(retry_after(headers, SystemTime::now())),
@@ -40,27 +46,49 @@ impl Meaning {
             }
             ..=199 | 300..=399 | 401 | 403 | 405 | 410 => Self::Unavailable,
             404 if !has_accepted => Self::Unavailable,
+            400 if !has_accepted && asks_for_tls(body) => Self::Unavailable,
+            502..=504 => Self::Unreached,
             404 | 408 | 409 | 500.. => Self::Transient,
             400..=499 => Self::Permanent,
         }
     }
 }
 
-/// Reads a bounded part of the body. The status is the verdict, so an error here is ignored.
-pub(super) async fn read(mut body: Incoming) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    if body.is_end_stream() {
-        return bytes;
+/// A response, with a bounded part of its body.
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    headers: HeaderMap,
+    pub(super) body: Vec<u8>,
+    pub(super) is_cut_off: bool,
+}
+
+/// Fails if the body of a success breaks off, because the service may have ended before its work did.
+pub(super) async fn read(response: Response<Incoming>) -> Result<Answer, hyper::Error> {
+    let (Parts { status, headers, .. }, mut incoming) = response.into_parts();
+    let mut body = Vec::new();
+    if incoming.is_end_stream() {
+        return Ok(Answer { status, headers, body, is_cut_off: false });
     }
-    let reading = async {
-        while bytes.len() < BODY_BYTES_MAX
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+    let has_ended = async {
+        while body.len() <= BODY_BYTES_MAX {
+            let Some(frame) = incoming.frame().await else { return Ok(true) };
+            body.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
         }
+        Ok(false)
     };
-    let _ = tokio::time::timeout(BODY_WITHIN, reading).await;
-    bytes
+    let limit = if status.is_success() { SUCCESS_BODY_WITHIN } else { ERROR_BODY_WITHIN };
+    let is_cut_off = match tokio::time::timeout(limit, has_ended).await {
+        Ok(Ok(has_ended)) => !has_ended,
+        Ok(Err(error)) if status.is_success() => return Err(error),
+        Ok(Err(_)) | Err(_) => true,
+    };
+    Ok(Answer { status, headers, body, is_cut_off })
+}
+
+/// How nginx, Go and Apache answer a plain request to a TLS port.
+fn asks_for_tls(body: &[u8]) -> bool {
+    let body = String::from_utf8_lossy(body);
+    ["HTTPS port", "HTTPS server", "SSL-enabled server"].iter().any(|it| body.contains(it))
 }
 
 /// The status and the start of the body on one line, without the `secrets` that the body repeats.

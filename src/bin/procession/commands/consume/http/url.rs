@@ -1,17 +1,21 @@
 //! The URL of the endpoint.
 
+use std::ffi::OsStr;
 use std::fmt;
 
+use clap::builder::TypedValueParser;
+use clap::error::ErrorKind;
 use hyper::Uri;
 
 const MALFORMED: &str = "expected a URL such as http://localhost:8080/orders";
+const SECRET_BYTES_MIN: usize = 7;
 
 /// It is displayed without its path and query, either of which may be a secret.
 #[derive(Clone)]
 pub(super) struct Url(Uri);
 
 impl Url {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str) -> Result<Self, &'static str> {
         let uri: Uri = text.parse().map_err(|_| MALFORMED)?;
         let (Some("http" | "https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(MALFORMED);
@@ -35,8 +39,32 @@ impl Url {
         self.0.scheme_str() == Some("https")
     }
 
-    pub(super) fn query(&self) -> Option<&str> {
-        self.0.query()
+    /// The parts that a response may repeat, the enclosing ones first. Short values are too common to be secrets.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &str> {
+        let (path, query) = (self.0.path(), self.0.query().unwrap_or_default());
+        let values = query.split('&').map(|it| it.split_once('=').map_or(it, |(_, value)| value));
+        let parts = values.chain(path.split('/')).filter(|it| it.len() >= SECRET_BYTES_MIN);
+        [query, path].into_iter().filter(|it| it.len() > 1).chain(parts)
+    }
+}
+
+/// Unlike a function, it keeps clap from repeating a malformed URL.
+#[derive(Clone)]
+pub(super) struct UrlParser;
+
+impl TypedValueParser for UrlParser {
+    type Value = Url;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Url, clap::Error> {
+        Url::parse(value.to_str().unwrap_or_default()).map_err(|cause| {
+            let message = format!("invalid value for '--http <URL>': {cause}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, message).with_cmd(command)
+        })
     }
 }
 
