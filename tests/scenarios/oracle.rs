@@ -404,7 +404,7 @@ impl<'a> Model<'a> {
             Reply::Released(key, letters) => {
                 self.released.insert(*key);
                 (Keys::One(*key), letters, |it| {
-                    it.detached |= matches!(it.need, Need::Must | Need::May)
+                    it.detached |= matches!(it.need, Need::Must | Need::May);
                 })
             }
             _ => return,

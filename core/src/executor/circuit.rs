@@ -14,6 +14,8 @@ use crate::types::{Claim, Offset};
 const RECOVERY: Nanos = 5_000_000_000;
 /// If too few groups fail to open the breaker, and none succeeds, each delays the policy by this much.
 const GRACE_PER_GROUP: Nanos = 60_000_000_000;
+/// With `give_up_after`, a tenant that has only failures for this long is taken to be down, however few its groups are.
+const NO_SUCCESS_MAX: Nanos = 20_000_000_000;
 /// Probes that back off are this fraction of the outage apart, which bounds how much longer they make it.
 const BACK_OFF_PARTS: u64 = 8;
 const BACK_OFF_MAX: Nanos = 30_000_000_000;
@@ -163,10 +165,18 @@ impl Circuit {
         self.open.as_ref().and_then(|open| open.given_up.as_ref()).map_or(0, |it| it.until)
     }
 
-    pub(crate) fn fate(&self, turn: &Turn, time: &Timeline, now: Nanos) -> Option<Fate> {
+    /// A few failing groups say too little about the others, so then only a group that `has_failed` is given up.
+    pub(crate) fn fate(
+        &self,
+        turn: &Turn,
+        has_failed: bool,
+        time: &Timeline,
+        now: Nanos,
+    ) -> Option<Fate> {
         let open = self.open.as_ref()?;
         let GivenUp { below, until } = open.given_up.as_ref().filter(|it| now < it.until)?;
-        if below.get(&turn.claim()).is_some_and(|end| turn.offset() < *end) {
+        let was_read = below.get(&turn.claim()).is_some_and(|end| turn.offset() < *end);
+        if was_read && (has_failed || !open.is_weak) {
             return Some(Fate::Policy(open.error.clone()));
         }
         time.instant(*until).map(Fate::Wait)
@@ -208,13 +218,19 @@ impl Circuit {
         let is_early =
             |(since, groups): (Nanos, u64)| now.saturating_sub(since) < groups * GRACE_PER_GROUP;
         let has_grace = (is_last || self.is_open()) && self.streak.is_some_and(is_early);
+        // A record that has used its attempts is left to the grace period, so one bad record reaches the policy as usual.
+        let limit = rules.give_up_after.filter(|_| rules.backs_off && !is_last);
+        let failing_since = self.streak.map(|(since, _)| since).filter(|since| {
+            limit.is_some_and(|limit| now.saturating_sub(*since) >= limit.min(NO_SUCCESS_MAX))
+        });
         if is_own {
             self.evidence = VecDeque::new();
-        } else if !is_common && !has_grace {
+        } else if !is_common && !has_grace && failing_since.is_none() {
             self.open = None;
             return;
         }
-        let new = || Box::new(Open { rules, since: now, probed_at: now, ..Open::default() });
+        let since = failing_since.unwrap_or(now);
+        let new = || Box::new(Open { rules, since, probed_at: now, ..Open::default() });
         let open = self.open.get_or_insert_with(new);
         (open.is_weak, open.failed_at) = (!is_own, now);
         self.set_error(error);

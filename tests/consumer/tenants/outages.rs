@@ -63,6 +63,50 @@ fn a_backlog_is_parked_at_once_after_the_set_time_and_progress_moves_on() {
 }
 
 #[test]
+fn a_tenant_with_a_few_keys_and_long_retries_is_reported_and_given_up() {
+    for keys in [1, 4] {
+        let site = Site::new(2).with("acme", keys, 20);
+        site.failure.set(is_down);
+        let builder = site.builder().retry(Retry::for_up_to(ms(3_600_000)).max(ms(5_000)));
+        site.run(giving_up(builder, Policy::park(MemoryLog::new(1))), async |handle| {
+            site.sleep(40_000).await;
+            assert_eq!(handle.status().await.tenants[0].state, TenantState::CircuitOpen);
+            assert_eq!(handle.counts().records_parked, 0);
+            site.sleep(30_000).await;
+            assert_eq!(handle.counts().records_parked, 20, "{keys} keys");
+        });
+    }
+}
+
+#[test]
+fn a_healthy_key_is_not_given_up_with_the_one_bad_key_of_its_tenant() {
+    for arrives_ms in (59_950..60_050).step_by(5) {
+        let site = Site::new(1).with("acme", 1, 1);
+        site.failure.set(|key| (key == "acme/0").then(|| Failure::transient("500")));
+        let builder = site.builder().retry(Retry::unlimited().max(ms(5_000)));
+        let summary = site.run(giving_up(builder, Policy::Skip), async |_| {
+            site.sleep(arrives_ms).await;
+            site.send_keys(["acme/new".to_owned()].into_iter()).await;
+            site.sleep(10_000).await;
+        });
+        assert_eq!(summary.records_done, 1, "after {arrives_ms} ms");
+    }
+}
+
+#[test]
+fn the_successors_of_the_only_bad_record_are_not_skipped_with_it() {
+    let site = Site::new(1).with("acme", 1, 5);
+    let builder = site.builder().retry(Retry::unlimited().max(ms(5_000)));
+    let handler = async |turn: Turn| match turn.payload() {
+        b"0" => Err(Failure::transient("500")),
+        _ => Ok(()),
+    };
+    let script = async |_: &Handle| site.sleep(70_000).await;
+    let summary = run_during(&site.world, giving_up(builder, Policy::Skip), handler, script);
+    assert_eq!((summary.records_skipped, summary.records_done), (1, 4));
+}
+
+#[test]
 fn a_redrive_into_an_outage_stays_parked_without_a_call_for_each_key() {
     for has_tenants in [true, false] {
         let (site, parked) = (Site::new(1).with("acme", 1_000, 2_000), MemoryLog::new(1));

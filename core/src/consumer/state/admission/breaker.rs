@@ -154,7 +154,7 @@ impl Breaker {
 
     pub(super) fn fate(&mut self, turn: &Turn, now: Instant) -> Option<Fate> {
         let now = self.time.observe(now);
-        self.circuit.fate(turn, &self.time, now)
+        self.circuit.fate(turn, true, &self.time, now)
     }
 
     pub(super) fn restart(&mut self) {

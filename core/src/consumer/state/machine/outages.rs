@@ -55,7 +55,7 @@ impl State {
         if !may_give_up || turn.is_redriven() || self.admission.is_turn_paused(&turn) {
             return Some(turn);
         }
-        let of_tenant = self.executor.chains().and_then(|chains| chains.tenant_fate(&turn));
+        let of_tenant = self.executor.chains_mut().and_then(|chains| chains.tenant_fate(&turn));
         match of_tenant.or_else(|| self.admission.fate(&turn, now)) {
             None => return Some(turn),
             Some(Fate::Policy(error)) => self.fail_untried(turn, &error, now, effects),

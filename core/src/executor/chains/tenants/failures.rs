@@ -59,23 +59,35 @@ impl Chains {
         read: impl FnOnce() -> HashMap<Claim, Offset>,
         now: Instant,
     ) -> Option<Vec<Turn>> {
-        let tenants = self.tenants_at(now)?;
+        let tenants = self.tenants.as_mut()?;
+        tenants.advance(self.time.observe(now));
         let &(id, _) = tenants.running.get(&turn)?;
         let tenant = &mut tenants.all[id as usize];
         if tenant.is_paused || !tenant.circuit.give_up(read, tenants.now) {
             return None;
         }
         let redrives = std::mem::take(&mut tenant.redrives);
+        if tenant.circuit.is_weak() && !turn.is_redrive() {
+            // This turn's record goes to the policy, and the group's next one has not failed.
+            tenants.forget_failure(self.turns.chain(turn.index));
+        }
         tenants.redriving.remove(&id);
         tenants.update(id);
         Some(redrives.into())
     }
 
     /// For a turn that this executor has just yielded.
-    pub(crate) fn tenant_fate(&self, turn: &Turn) -> Option<Fate> {
-        let tenants = self.tenants.as_ref()?;
-        let tenant = &tenants.all[tenants.of(self.turns.chain(turn.id().index)) as usize];
-        tenant.circuit.fate(turn, &self.time, tenants.now)
+    pub(crate) fn tenant_fate(&mut self, turn: &Turn) -> Option<Fate> {
+        let tenants = self.tenants.as_mut()?;
+        let chain = self.turns.chain(turn.id().index);
+        let tenant = &tenants.all[tenants.of(chain) as usize];
+        let fate =
+            tenant.circuit.fate(turn, tenants.failed.contains(&chain), &self.time, tenants.now);
+        if tenant.circuit.is_weak() && matches!(fate, Some(Fate::Policy(_))) {
+            // The group's next record has not failed.
+            tenants.forget_failure(chain);
+        }
+        fate
     }
 
     /// [Restarts](crate::executor::Circuit::restart) the outage of a group's tenant, or those of all.
