@@ -21,6 +21,7 @@ mod orders;
 mod policies;
 mod races;
 mod resets;
+mod resized_replays;
 mod retention;
 mod seeks;
 mod sources;

@@ -15,7 +15,7 @@ pub(crate) struct Postponed {
     pub(crate) routing: RoutingEpoch,
     pub(crate) source: Offset,
     pub(crate) since: Instant,
-    /// No command covers the letters that it waits for.
+    /// No command covers the letters that it waits for, or it has long waited for a replay.
     pub(crate) is_stuck: bool,
 }
 

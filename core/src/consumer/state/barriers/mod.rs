@@ -27,7 +27,7 @@ use crate::runtime::later;
 use crate::types::{Claim, LetterKind, LogId, Offset, Partition, PartitionId, RoutingEpoch};
 
 /// A wait of this length is reported, and again each time it has doubled.
-const LONG_WAIT: Duration = Duration::from_secs(30);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(30);
 
 /// From this many groups that wait for parked records, their successors are parked too. Fewer can be isolated.
 const WAITERS_TO_PARK: usize = 32;

@@ -11,7 +11,7 @@ use super::{
     source_of,
 };
 use crate::consumer::attempt::Ended;
-use crate::consumer::state::barriers::{EarlierLetters, Obstacle, Waiter};
+use crate::consumer::state::barriers::{EarlierLetters, LONG_WAIT, Obstacle, Waiter};
 use crate::dead_letter::{ControlRecord, Earlier, Group};
 use crate::executor::{GroupExecutor, Next, Revoke, Scope, Turn, TurnId, Verdict};
 use crate::log::Chunk;
@@ -70,20 +70,28 @@ impl DeadLetterState {
     }
 
     /// Requests the postponed redrives of a source log that need not wait any more. Returns their groups, and the
-    /// groups that have begun to wait for letters that no command covers.
+    /// groups that have begun to wait for letters that no command covers, or have long waited for a replay.
     pub(crate) fn resume(
         &mut self,
         log: LogId,
         earlier: &EarlierLetters,
+        now: Instant,
     ) -> (Vec<Scope>, Vec<(Scope, Waiter)>) {
         let (mut resumed, mut stuck) = (Vec::new(), Vec::new());
         for owned in self.indexes.values_mut().filter(|it| it.claim.partition.log == log) {
             let partition = owned.claim.partition;
             let groups = owned.index.resume(|group, postponed| {
-                let Some(wait) = earlier.wait(partition.partition, postponed.routing, group) else {
+                let place = (partition.partition, postponed.source);
+                let Some(wait) = earlier.wait(place, postponed.routing, group) else {
                     return false;
                 };
-                let is_stuck = wait.obstacle == Obstacle::Parked;
+                let is_stuck = match wait.obstacle {
+                    Obstacle::Parked => true,
+                    Obstacle::Redriving => false,
+                    Obstacle::Unfinished => {
+                        now.saturating_duration_since(postponed.since) >= LONG_WAIT
+                    }
+                };
                 if !std::mem::replace(&mut postponed.is_stuck, is_stuck) && is_stuck {
                     let waiter = Waiter { offset: postponed.source, since: postponed.since, wait };
                     stuck.push((Scope { partition, key: group.clone() }, waiter));
@@ -92,7 +100,7 @@ impl DeadLetterState {
             });
             resumed.extend(scopes(partition, groups));
             let groups = owned.index.resume_following(|group, routing| {
-                match earlier.wait(partition.partition, routing, group).map(|it| it.obstacle) {
+                match earlier.held(partition.partition, routing, group) {
                     None if earlier.knows(routing) => Earlier::Free,
                     Some(Obstacle::Redriving) => Earlier::Redriving,
                     _ => Earlier::Held,

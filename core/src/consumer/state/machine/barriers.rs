@@ -118,7 +118,7 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) {
-        let (resumed, stuck) = self.dead_letters.resume(log, earlier);
+        let (resumed, stuck) = self.dead_letters.resume(log, earlier, now);
         self.update_holds(&resumed);
         resumed.iter().for_each(|scope| self.assignment.reopen(scope.partition));
         let groups = stuck.len();
