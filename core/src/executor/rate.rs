@@ -145,6 +145,18 @@ impl RateLimiter {
         self.due.saturating_sub(self.spacing.window - self.spacing.interval)
     }
 
+    /// The same, beside turns that it has allowed but that have not started; `Nanos::MAX` if they take the whole burst.
+    pub(super) fn not_before_beside(&self, kept: u64) -> Nanos {
+        let Spacing { interval, window } = self.spacing;
+        let left = (window - interval).checked_sub(interval.saturating_mul(kept));
+        left.map_or(Nanos::MAX, |left| self.due.saturating_sub(left))
+    }
+
+    /// Takes back the last [start](Self::started).
+    pub(super) const fn undo_start(&mut self) {
+        self.due = self.due.saturating_sub(self.spacing.interval);
+    }
+
     /// From then on, it allows a whole burst.
     pub(super) const fn rested_at(&self) -> Nanos {
         self.due

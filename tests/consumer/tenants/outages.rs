@@ -191,6 +191,23 @@ fn a_key_that_was_given_up_and_blocked_runs_when_it_is_retried() {
 }
 
 #[test]
+fn health_reports_a_tenant_whose_blocked_keys_leave_nothing_to_probe_with() {
+    let site = Site::new(1).with("acme", 5_000, 5_000);
+    site.failure.set(is_down);
+    site.run(giving_up(site.builder(), Policy::Block), async |handle| {
+        let is_reported = || {
+            let problems = handle.health().problems;
+            problems.iter().any(|it| matches!(it, HealthProblem::PartitionsBlocked { .. }))
+        };
+        site.sleep(59_000).await;
+        assert!(!is_reported());
+        site.sleep(120_000).await;
+        site.expect_quiet_is_prompt().await;
+        assert!(is_reported(), "{:?}", handle.health());
+    });
+}
+
+#[test]
 fn under_the_default_policy_giving_up_stops_the_consumer_and_loses_nothing() {
     let site = Site::new(1).with("acme", 20, 40);
     site.failure.set(is_down);

@@ -19,7 +19,7 @@ const KAFKA_GAPS: f64 = 1_000.0;
 /// The gaps that all isolated tenants have together, in equal parts.
 const KAFKA_TENANT_GAPS: f64 = 700.0;
 
-/// The records of stuck keys, by partition and key.
+/// The records of keys that are stuck or may be given up, by partition and key.
 #[derive(Default)]
 pub(super) struct Backlog(BTreeMap<(u32, usize), u32>);
 
@@ -29,8 +29,14 @@ impl Backlog {
     }
 
     /// Whether they exceed the memory budget, or Kafka's commit metadata without an overflow log.
-    pub(super) fn exceeds_limits(&self, case: &Case, keys: &[Key], has_tenants: bool) -> bool {
-        let parts = self.parts(case, keys, has_tenants);
+    /// A healthy key that is `given_up` has gone to the policy, so it counts as a rejected one.
+    pub(super) fn exceeds_limits(
+        &self,
+        case: &Case,
+        (keys, given_up): (&[Key], &BTreeSet<usize>),
+        has_tenants: bool,
+    ) -> bool {
+        let parts = self.parts(case, (keys, given_up), has_tenants);
         let cursors: usize = parts.iter().map(Part::cursors).sum();
         let is_limited = case.has(Setting::KafkaLimit) && !case.has(Setting::Overflow);
         let fills_metadata = |partition| {
@@ -47,12 +53,22 @@ impl Backlog {
                     .any(fills_metadata)
     }
 
-    fn parts(&self, case: &Case, keys: &[Key], has_tenants: bool) -> Vec<Part> {
+    fn parts(
+        &self,
+        case: &Case,
+        (keys, given_up): (&[Key], &BTreeSet<usize>),
+        has_tenants: bool,
+    ) -> Vec<Part> {
         let healthy = keys.iter().filter(|it| it.condition == Condition::Healthy);
         let healthy: BTreeSet<_> = healthy.map(|it| it.tenant).collect();
         let mut parts = BTreeMap::<_, Part>::new();
         for (&(partition, index), &records) in &self.0 {
             let Key { tenant, condition } = keys[index];
+            let condition = match condition {
+                Condition::Healthy if given_up.contains(&index) => Condition::Rejected,
+                Condition::Healthy => continue,
+                stuck => stuck,
+            };
             if is_parked(case, condition) {
                 continue;
             }

@@ -78,6 +78,8 @@ struct Driver {
     kills: usize,
     backlog: Backlog,
     exceeds_limits: bool,
+    /// How many keys were given up when `exceeds_limits` was set.
+    given_up: usize,
     random: fastrand::Rng,
 }
 
@@ -100,6 +102,7 @@ impl Driver {
             kills: 0,
             backlog,
             exceeds_limits: false,
+            given_up: 0,
             random,
         }
     }
@@ -192,7 +195,9 @@ impl Driver {
             for (index, send) in indexes.iter().zip(sends) {
                 let receipt =
                     send.await.map_err(|it| Fault::new("call failed", format!("{it:?}")))?;
-                if world.keys[*index].condition != Condition::Healthy {
+                if world.keys[*index].condition != Condition::Healthy
+                    || world.case.has(Setting::GiveUp)
+                {
                     self.backlog.add(receipt.partition.get(), *index);
                 }
             }
@@ -209,7 +214,10 @@ impl Driver {
 
     fn compare_with_limits(&mut self) {
         let World { case, keys, .. } = &*self.world;
-        self.exceeds_limits = self.backlog.exceeds_limits(case, keys, self.has_tenants());
+        let given_up = &self.world.state().given_up;
+        self.given_up = given_up.len();
+        self.exceeds_limits =
+            self.backlog.exceeds_limits(case, (keys, given_up), self.has_tenants());
     }
 
     fn has_tenants(&self) -> bool {
@@ -289,6 +297,9 @@ impl Driver {
         self.world.sleep(passed).await;
         if let Some(fault) = &self.world.state().fault {
             return Err(fault.clone());
+        }
+        if self.world.state().given_up.len() != self.given_up {
+            self.compare_with_limits();
         }
         let has_tenants = self.has_tenants();
         let Some(member) = &mut self.member else { return Ok(()) };

@@ -89,6 +89,7 @@ impl Member {
             state.member += 1;
             state.waits.member_started();
             state.pacing.member_started();
+            state.given_up.clear();
             (state.member, state.stuck.is_some())
         };
         let run = consumer.run(move |turn| Arc::clone(&owned).handle(number, turn));
@@ -206,6 +207,7 @@ fn note(world: &World, warning: &Warning) {
         let index: usize =
             name.rsplit('/').next().and_then(|it| it.parse().ok()).expect("a number");
         state.fired.insert("given up");
+        state.given_up.insert(index);
         if !state.waits.give_up(index, world.keys[index].tenant, world.elapsed())
             && state.stuck.is_some()
         {

@@ -47,6 +47,11 @@ fn seeds_that_found_faults_pass() {
     for seed in [740, 717, 1903, 1284, 1372, 2828, 1433, 2100] {
         assert_eq!(driver::run(&draw::stuck(seed)).fault, None, "seed {seed}");
     }
+    // Turns that crash-loop detection delays exceed a rate. Postponed tenants take the loans of others. Keys
+    // that are given up and blocked fill the budget.
+    for seed in [479, 1433, 1496] {
+        assert_eq!(driver::run(&draw::operated(seed)).fault, None, "seed {seed}");
+    }
     // A repeat over records that retention has deleted, and retention that passes the cursor of an isolated key.
     for seed in [486, 810] {
         assert_eq!(driver::run(&draw::restarts(seed)).fault, None, "seed {seed}");

@@ -29,6 +29,8 @@ pub(super) struct State {
     pub(super) ledger: Ledger,
     pub(super) waits: Waits,
     pub(super) pacing: Pacing,
+    /// The keys that the current member has given up.
+    pub(super) given_up: BTreeSet<usize>,
     /// The first broken rule.
     pub(super) fault: Option<Fault>,
     /// The number of the current member. Earlier ones neither start nor finish a turn, as if their process were gone.
@@ -46,6 +48,7 @@ impl World {
             ledger: Ledger::new(keys.len()),
             waits: Waits::new(case, &keys),
             pacing: Pacing::default(),
+            given_up: BTreeSet::new(),
             fault: None,
             member: 0,
             fired: BTreeSet::new(),

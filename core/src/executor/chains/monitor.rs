@@ -100,11 +100,17 @@ impl Chains {
     }
 
     /// Whether a tenant of the claim has long been unable to read past its stuck groups. An open circuit breaker
-    /// explains that by itself.
+    /// explains that by itself, unless no group is left to probe with.
     pub(crate) fn has_blocked_tenant(&self, claim: Claim, now: Instant) -> bool {
         self.claims.find_live(claim).and_then(|slot| self.claims.live(slot)).is_some_and(|live| {
-            let loans = live.cursors.tenant_indexes().into_iter().map(|it| live.cursors.loan(it));
-            let since = loans.filter(|it| !it.is_down).filter_map(|it| Some(it.stuck?.since)).min();
+            let stuck_since = |index| {
+                let loan = live.cursors.loan(index);
+                let since = loan.stuck?.since;
+                let mut chains = live.cursors.tenant_chains(index);
+                (!loan.is_down || chains.all(|it| self.groups.get(it).is_blocked()))
+                    .then_some(since)
+            };
+            let since = live.cursors.tenant_indexes().into_iter().filter_map(stuck_since).min();
             since
                 .and_then(|it| self.time.instant(it + TENANT_BLOCKED_AFTER))
                 .is_some_and(|from| from <= now)

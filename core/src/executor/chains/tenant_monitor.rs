@@ -69,7 +69,17 @@ impl Chains {
                 return Some(now + SAMPLE_SOON);
             }
         }
-        (1..CHECKS_MIN).contains(&checks).then_some(now + SAMPLE_SOON)
+        let soon = (1..CHECKS_MIN).contains(&checks).then_some(now + SAMPLE_SOON);
+        soon.or_else(|| self.first_doubt_ends(slot, now))
+    }
+
+    /// When the first isolated tenant of the claim stops counting as postponed.
+    fn first_doubt_ends(&self, slot: u32, now: Nanos) -> Option<Nanos> {
+        let (live, tenants) = self.claims.live(slot).zip(self.tenants.as_ref())?;
+        let until = |index| {
+            tenants.doubted_until(tenants.of(live.cursors.tenant_chains(index).next()?), now)
+        };
+        live.cursors.tenant_indexes().into_iter().filter_map(until).min()
     }
 
     /// The tenants that fill the claim, largest first, with their chains.
@@ -160,8 +170,10 @@ impl Chains {
         let cursor = live.cursors.cursor(index);
         let id = live.cursors.tenant_chains(index).next().map(|chain| tenants.of(chain));
         let state = id.map_or(TenantState::Paused, |id| tenants.state(id));
-        let may_run =
-            state != TenantState::Paused && !id.is_some_and(|id| tenants.is_postponed(id));
+        // Between two postponements all its groups run at once. More room for them would be taken from other tenants.
+        let is_postponed = id
+            .is_some_and(|id| tenants.is_postponed(id) || tenants.doubted_until(id, now).is_some());
+        let may_run = state != TenantState::Paused && !is_postponed;
         let is_full = live.cursors.is_tenant_full(index) && may_run;
         let is_starved = is_full && id.is_some_and(|id| !tenants.has_untried(id));
         let is_down = state == TenantState::CircuitOpen;
@@ -187,7 +199,7 @@ impl Chains {
         let stuck = before.stuck.filter(|it| it.cursor == cursor);
         let stuck = stuck.or_else(|| is_refused.then_some(Stuck { since: now, cursor }));
         let stuck = stuck.filter(|_| is_full && !splits);
-        let is_down = is_down && wanted != Budget::ZERO;
+        let is_down = (is_down || is_postponed) && wanted != Budget::ZERO;
         if let Some(live) = self.claims.live_mut(slot) {
             live.cursors.set_loan(index, Loan { wanted, is_down, stuck, ..before });
         }

@@ -115,6 +115,9 @@ impl State {
         match guard.offer((id, turn.claim(), turn.offset()), turn) {
             Offered::Start(turn) => return Some(turn),
             Offered::Kept => {
+                if let Some(chains) = self.executor.chains_mut() {
+                    chains.keep_tenant_turn(id);
+                }
                 if let Some((turn, is_suspect)) = guard.kept().rfind(|(it, _)| it.id() == id) {
                     self.waits.keep(turn, if is_suspect { Wait::Suspect } else { Wait::CrashMark });
                 }

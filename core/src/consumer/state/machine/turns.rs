@@ -82,6 +82,9 @@ impl State {
                 Step::Take(_) => {}
                 Step::Start(turn) => {
                     self.end_keep(&turn, now);
+                    if let Some(chains) = self.executor.chains_mut() {
+                        chains.release_tenant_turn(turn.id(), now);
+                    }
                     if !self.push_started(turn, started, now, effects) {
                         return true;
                     }

@@ -38,7 +38,7 @@ pub(super) struct TenantPart {
 pub(in super::super) struct Loan {
     pub(in super::super) wanted: Budget,
     pub(in super::super) granted: Budget,
-    /// Its circuit breaker is open, so more records are less likely to help.
+    /// Its circuit breaker is open or it is postponed, so more records are less likely to help.
     pub(in super::super) is_down: bool,
     pub(in super::super) stuck: Option<Stuck>,
 }

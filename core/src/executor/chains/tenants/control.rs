@@ -108,6 +108,29 @@ impl Chains {
         tenants.requeue(id);
     }
 
+    /// The turn that has just started must wait before it reaches the handler.
+    pub(crate) fn keep_tenant_turn(&mut self, turn: TurnId) {
+        if let Some(tenants) = &mut self.tenants
+            && let Some(&(id, _)) = tenants.running.get(&turn)
+            && tenants.kept.insert(turn)
+        {
+            tenants.all[id as usize].share.keep();
+            tenants.update(id);
+        }
+    }
+
+    /// If the turn was [kept](Self::keep_tenant_turn), it counts against the rate from now.
+    pub(crate) fn release_tenant_turn(&mut self, turn: TurnId, now: Instant) {
+        if let Some(tenants) = self.tenants_at(now)
+            && !tenants.kept.is_empty()
+            && tenants.kept.remove(&turn)
+            && let Some(&(id, _)) = tenants.running.get(&turn)
+        {
+            tenants.all[id as usize].share.end_keep(tenants.now);
+            tenants.update(id);
+        }
+    }
+
     /// Call this before the turn is completed. Returns the tenant if that has closed its circuit breaker.
     pub(crate) fn tenant_turn_ended(
         &mut self,
@@ -115,10 +138,14 @@ impl Chains {
         succeeded: bool,
         now: Instant,
     ) -> Option<GroupKey> {
+        self.release_tenant_turn(turn, now);
         let tenants = self.tenants_at(now)?;
         let ((id, since), now) = (tenants.running.remove(&turn)?, tenants.now);
         let tenant = &mut tenants.all[id as usize];
         tenant.share.ended(now - since, now);
+        if succeeded {
+            tenant.doubted_until = 0;
+        }
         tenants.outage.iter_mut().filter(|_| succeeded).for_each(Outage::succeeded);
         tenants.estimate = average(tenants.estimate, now - since);
         // Not the tenant's own limit: under a low one, its failing groups would reopen the breaker after a few turns.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
+use super::ANSWER_WITHIN;
 use crate::executor::chains::Chains;
 use crate::executor::{CircuitFailure, Fate, Turn, TurnId};
 use crate::types::{Claim, GroupKey, Offset};
@@ -47,6 +48,7 @@ impl Chains {
         let is_new = !tenants.is_postponed(id);
         let tenant = &mut tenants.all[id as usize];
         tenant.postponed_until = tenant.postponed_until.max(until);
+        tenant.doubted_until = tenant.postponed_until.saturating_add(ANSWER_WITHIN);
         tenant.resumed_at = tenant.resumed_at.max(Some(until));
         tenants.update(id);
         is_new

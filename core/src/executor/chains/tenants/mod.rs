@@ -23,6 +23,8 @@ use crate::types::{GroupKey, Offset, TenantRule};
 
 /// The rank of a tenant that waits for a shared probe. They come last, in rotation.
 const PROBING: Usage = Usage::MAX;
+/// After a postponement, a tenant's turns have this long to show whether it is postponed again.
+const ANSWER_WITHIN: Nanos = 5_000_000_000;
 
 #[derive(Debug)]
 pub(super) struct Tenants {
@@ -56,6 +58,8 @@ pub(super) struct Tenants {
     timers: BTreeSet<(Nanos, u32)>,
     /// The tenant and the start of each running turn.
     running: HashMap<TurnId, (u32, Nanos)>,
+    /// Those of them that have not reached the handler.
+    kept: HashSet<TurnId>,
     /// The recent duration of all turns, with which a new tenant begins.
     estimate: Nanos,
     /// The first key for which the function panicked, and the message.
@@ -71,6 +75,8 @@ struct Tenant {
     circuit: Circuit,
     /// A handler has postponed all its turns.
     postponed_until: Nanos,
+    /// Until then it is likely to be postponed again. A success ends that.
+    doubted_until: Nanos,
     /// When its last pause, postponement or outage ended.
     resumed_at: Option<Nanos>,
     chains: usize,
@@ -107,6 +113,7 @@ impl Tenants {
             redrives_due: BTreeSet::new(),
             timers: BTreeSet::new(),
             running: HashMap::new(),
+            kept: HashSet::new(),
             estimate: 0,
             panic: None,
             now: 0,
@@ -158,6 +165,11 @@ impl Tenants {
 
     pub(super) fn postponed_until(&self, id: u32) -> Option<Nanos> {
         Some(self.all[id as usize].postponed_until).filter(|until| *until > self.now)
+    }
+
+    /// Until when it counts as postponed for the budget, because no turn has succeeded since it was.
+    pub(super) fn doubted_until(&self, id: u32, now: Nanos) -> Option<Nanos> {
+        Some(self.all[id as usize].doubted_until).filter(|until| *until > now)
     }
 
     /// Whether it is paused or postponed, or its circuit breaker is open.

@@ -23,6 +23,8 @@ pub(super) struct Allotment {
 pub(super) struct Share {
     limits: TenantLimits,
     running: usize,
+    /// Those of the running turns that have not reached the handler. They count against the rate when they do.
+    kept: u64,
     /// Its usage up to `used_at`.
     used: Usage,
     used_at: Nanos,
@@ -77,8 +79,8 @@ impl Share {
     }
 
     /// When the rate allows the next turn.
-    pub(super) const fn not_before(&self) -> Nanos {
-        self.rate.not_before()
+    pub(super) fn not_before(&self) -> Nanos {
+        self.rate.not_before_beside(self.kept)
     }
 
     /// From then on, a new tenant would be allowed no more turns than this one.
@@ -96,6 +98,18 @@ impl Share {
     pub(super) fn started(&mut self, now: Nanos) {
         self.charge(now);
         self.running += 1;
+        self.rate.started(now);
+    }
+
+    /// The turn that has just started must wait before it reaches the handler.
+    pub(super) const fn keep(&mut self) {
+        self.kept += 1;
+        self.rate.undo_start();
+    }
+
+    /// A kept turn reaches the handler, or is cancelled.
+    pub(super) fn end_keep(&mut self, now: Nanos) {
+        self.kept -= 1;
         self.rate.started(now);
     }
 
