@@ -175,6 +175,10 @@ impl Guarded {
         self.unverified.map(|unverified| unverified.below)
     }
 
+    pub(super) const fn awaits_first_commit(&self) -> bool {
+        self.acked == 0
+    }
+
     /// Whether the record must wait for a commit.
     pub(super) fn needs_commit(&self, offset: Offset) -> bool {
         !self.is_open || self.is_unverified(offset)

@@ -307,6 +307,12 @@ impl<T> CrashGuard<T> {
         self.suspects.ended(id)
     }
 
+    /// Whether the store still has the progress of an earlier claim.
+    pub(super) fn awaits_first_commit(&self, claim: Claim) -> bool {
+        let guarded = self.claims.get(&claim.partition);
+        guarded.is_some_and(|it| it.claim() == claim && it.awaits_first_commit())
+    }
+
     /// Sets the state of the claim's dead-letter logs for the next snapshot.
     pub(super) fn set_checkpoints(&mut self, claim: Claim, checkpoints: Vec<Checkpoint>) {
         if let Some(guarded) = find(&mut self.claims, claim) {

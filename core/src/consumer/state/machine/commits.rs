@@ -56,7 +56,9 @@ impl State {
         let partitions = self.assignment.partitions().into_iter();
         let mut snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
         let unsent = self.unsent(&mut snapshots, effects);
-        effects.wake_workers |= self.crash_guard.as_mut().is_some_and(|it| it.take_disabled());
+        if self.crash_guard.as_mut().is_some_and(|it| it.take_disabled()) {
+            effects.wake_all();
+        }
         if snapshots.is_empty() && unsent.is_empty() {
             self.commits.cancel_pending();
             return None;
@@ -139,6 +141,9 @@ impl State {
                 outputs.committed(claim.partition);
             }
         }
+        // Redrives wait for it.
+        effects.wake_driver |=
+            self.crash_guard.as_ref().is_some_and(|it| it.awaits_first_commit(*claim));
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
         self.barriers.committed(*claim, progress.next);
