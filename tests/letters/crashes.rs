@@ -8,9 +8,9 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use procession::{
-    Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Failure, Inlet, Letters,
-    LocalMembership, Log, Membership, Offset, OffsetStore, Partition, Policy, Position, Seat,
-    Subscription, Turn,
+    Commit, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Failure, Inlet, Key,
+    Letters, LocalMembership, Log, Membership, Offset, OffsetStore, Partition, Policy, Position,
+    Seat, Subscription, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -305,4 +305,41 @@ fn a_redrive_that_was_cut_in_the_middle_goes_on_at_the_next_owner() {
         assert_eq!((next, shop.letters(&parked).len()), (12, 0));
         assert!(crash || done.len() == 12, "an end in order repeats nothing: {done:?}");
     }
+}
+
+#[test]
+fn a_discard_survives_a_claim_that_commits_nothing_over_overflowed_progress() {
+    let mut shop = Shop { log: MemoryLog::new(1), ..Shop::new(&["a:1"]) };
+    shop.send(0..3);
+    let (parked, overflow) = (MemoryLog::new(1), MemoryLog::new(1));
+    shop.world.block_on(async {
+        // A mark that consumers preserve makes every commit overflow.
+        let (log, partition) = (shop.log.info().uuid, Partition::new(0));
+        let key = Key { subscription: "test".into(), log, partition };
+        let claimed = shop.store.claim(&key, Epoch::FIRST, Some(Offset::ZERO)).await;
+        let (epoch, mut progress) = claimed.unwrap().unwrap();
+        progress.marks = [vec![200, 250, 1], vec![0; 250]].concat().into();
+        shop.store.commit(&[Commit { key: &key, epoch, progress: &progress }]).await.unwrap();
+    });
+    let builder = |shop: &Shop, commit_takes| {
+        let store = Hooked::new(shop.store.clone()).delay(Call::Commit, &shop.world, commit_takes);
+        let builder = ConsumerBuilder::new("test", shop.log.clone(), store);
+        let builder = builder.runtime(shop.world.clone()).workers(1).commit_every(ms(1_000_000));
+        let builder = builder.progress_bytes_max(256).progress_overflow(overflow.clone());
+        builder.on_exhausted(Policy::park(parked.clone()))
+    };
+    let crash = |shop: &mut Shop, commit_takes| {
+        let own = shop.clone();
+        let run = builder(shop, commit_takes).run(move |turn| own.clone().handle(turn));
+        let crash = shop.world.sleep(ms(1_000));
+        shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
+        shop.world = Virtual::new();
+    };
+    crash(&mut shop, ms(1));
+    assert_eq!(shop.world.block_on(Letters::new(parked.clone()).discard("a")).unwrap(), 2);
+    shop.mend();
+    crash(&mut shop, ms(5_000));
+    shop.run_with(builder(&shop, ms(1))).unwrap();
+    assert_eq!(shop.done_of("a"), ["0"]);
+    assert_eq!(shop.letters(&parked), [""; 0]);
 }

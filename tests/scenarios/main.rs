@@ -102,6 +102,8 @@ fn seeds_that_found_rare_faults_pass() {
     check(2008..2009, |seed| Scenario::draw(seed, false).with_options().with_outputs());
     // An outage of a tenant that has only a redrive.
     check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
+    // A discard, and a crash before the next claim has replaced overflowed progress.
+    check(4126..4127, |seed| Scenario::draw(seed, false).with_options().with_stored_controls());
     // A seek abandons a replay of parked records, whose keys a resize has moved.
     check(1837..1838, |seed| Scenario::draw(seed, false).with_options().with_delay());
     check(3284..3285, |seed| {

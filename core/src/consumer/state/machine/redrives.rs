@@ -44,6 +44,10 @@ impl State {
     }
 
     pub(crate) fn scan_step(&mut self, job: &mut RedriveJob) -> ScanStep {
+        // The next claim takes letters that are finished before this commit as retired, and may repeat their records.
+        if self.crash_guard.as_ref().is_some_and(|it| it.awaits_first_commit(job.claim)) {
+            return ScanStep::Wait;
+        }
         self.dead_letters.scan_step(job, &*self.executor)
     }
 
