@@ -341,7 +341,8 @@ fn a_changed_extractor_is_refused_until_the_held_groups_are_redriven() {
     let (none, first): (Setup, Setup) = (|it| it, |it| it.ordering_key("prefix", prefix));
     let renamed: Setup = |it| it.ordering_header("entity");
     let same_name: Setup = |it| it.ordering_key("prefix", |_| Some("all".into()));
-    for (before, after) in [(none, first), (first, none), (first, renamed), (first, same_name)] {
+    let changes = [(none, first), (first, none), (first, renamed), (first, same_name)];
+    for (number, (before, after)) in changes.into_iter().enumerate() {
         let it = Fixture::new("a:1");
         let run = |setup: Setup| it.run(setup(it.plain()).on_exhausted(it.park()));
         it.bad.set("a:1");
@@ -356,7 +357,9 @@ fn a_changed_extractor_is_refused_until_the_held_groups_are_redriven() {
         run(before).unwrap();
         it.world.block_on(it.send("a:3"));
         run(after).unwrap();
-        assert_eq!(it.done(""), "a:1 a:2 a:3");
+        // Without an extractor, the first two records have different keys, and so no order.
+        let is_unordered = number == 0 && it.done("") == "a:2 a:1 a:3";
+        assert!(it.done("") == "a:1 a:2 a:3" || is_unordered, "{number}: {}", it.done(""));
     }
 }
 
