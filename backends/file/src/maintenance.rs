@@ -36,7 +36,7 @@ const EXPIRED_MAX: usize = 1000;
 /// Zeroing is skipped only while segments fill this quickly. A slower log gains nothing from it, and
 /// would keep the bytes of removed records for long.
 const BUSY_SEGMENT_MS: u64 = 10_000;
-/// The shortest pause between two checks whether a quiet log of letters needs a new segment.
+/// The shortest pause between two checks whether a quiet dead-letter log needs a new segment.
 const ROLL_CHECK_MIN_MS: i64 = 1000;
 
 #[derive(Debug)]

@@ -29,7 +29,7 @@ END
 $$;
 
 -- The subscriptions that have not finished a range. One has finished nothing in a partition that it has not claimed yet.
--- A log of letters always has the subscription 'procession-letters', which consumers move past the finished ones.
+-- A dead-letter log always has the subscription 'procession-letters', which consumers move past the finished ones.
 CREATE OR REPLACE FUNCTION procession_log_unfinished(p_log INT, p_starts BIGINT[], p_ends BIGINT[]) RETURNS SETOF BYTEA
 LANGUAGE sql STABLE AS $$
     SELECT DISTINCT s.subscription FROM (

@@ -50,7 +50,7 @@ impl RetentionRules {
         (self.bytes.is_some() || self.age.is_some()) && !self.unfinished
     }
 
-    /// The age in ms at which the active segment of a log of letters is sealed.
+    /// The age in ms at which the active segment of a dead-letter log is sealed.
     pub(crate) fn roll_after(&self) -> Option<i64> {
         self.age.filter(|_| !self.unfinished).map(|age| millis(age) / 4)
     }
