@@ -138,7 +138,9 @@ fn a_redrive_waits_for_the_replay_of_letters_from_before_a_resize() {
 
 #[test]
 fn a_redrive_waits_for_the_replay_of_finished_records_from_before_a_resize() {
-    assert_eq!(Moved::replayed("new", false).run("", ""), ["old", "new"]);
+    for leaves_gap in [true, false] {
+        assert_eq!(Moved::replayed("new", leaves_gap).run("", ""), ["old", "new"]);
+    }
 }
 
 #[test]

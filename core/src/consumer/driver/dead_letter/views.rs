@@ -8,7 +8,6 @@ use crate::consumer::driver::overflow;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{EarlierLetters, View};
 use crate::dead_letter::HeldGroups;
-use crate::log::Position;
 use crate::store::Key;
 use crate::types::{LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
@@ -21,9 +20,9 @@ pub(crate) async fn read_earlier(
     cache: &mut HashMap<Partition, HashMap<usize, HeldGroups>>,
 ) -> Result<EarlierLetters, Error> {
     let source = engine.log(PartitionId::new(log, Partition::new(0)));
-    let (resizes, starts) = (source.resizes().await?, source.ends(Position::Earliest).await?);
+    let resizes = source.resizes().await?;
     let ends = resizes.last().map(|it| it.ends.clone()).unwrap_or_default();
-    let mut earlier = EarlierLetters { resizes, starts, ..EarlierLetters::default() };
+    let mut earlier = EarlierLetters { resizes, ..EarlierLetters::default() };
     for (partition, end) in (0..).map(Partition::new).zip(ends) {
         if end > Offset::ZERO && Some(partition) != except {
             let (source, cache) =

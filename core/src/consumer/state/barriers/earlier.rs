@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use super::{Obstacle, View, Wait};
 use crate::dead_letter::Group;
 use crate::resize::{Predecessor, Resize};
-use crate::types::{Offset, Partition, RoutingEpoch};
+use crate::types::{Partition, RoutingEpoch};
 
 /// The held groups of a log's earlier routing epochs. It is valid for letters that were stored before it was read.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierLetters {
     pub(crate) resizes: Vec<Resize>,
     pub(crate) views: BTreeMap<Partition, View>,
-    /// The earliest offset of each partition.
-    pub(crate) starts: Vec<Offset>,
 }
 
 impl EarlierLetters {
@@ -24,23 +22,15 @@ impl EarlierLetters {
         self.resizes.last().is_some_and(|last| routing <= last.routing)
     }
 
-    /// What the letter of the record at `source` in partition `own` waits for.
+    /// What a letter of partition `own` waits for. Neither the letter nor the progress says whether there was a seek,
+    /// so it waits for all earlier records that may be of its group.
     pub(crate) fn wait(
         &self,
-        (own, source): (Partition, Offset),
+        own: Partition,
         routing: RoutingEpoch,
         group: &Group,
     ) -> Option<Wait> {
-        // The progress does not say whose records are unfinished, so only a letter that may have outlasted a seek
-        // waits for it.
-        let is_deleted = self.starts.get(own.get() as usize).is_some_and(|start| source < *start);
-        self.find(own, routing, |view, until| {
-            if is_deleted || view.replays_letters() {
-                view.obstacle(until, group)
-            } else {
-                view.held_obstacle(until, group)
-            }
-        })
+        self.find(own, routing, |view, until| view.obstacle(until, group))
     }
 
     /// How the group is held in the partitions that precede a letter of partition `own`.

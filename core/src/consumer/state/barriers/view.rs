@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
-use crate::types::{IsolatedProgress, LetterKind, Marks, Offset, Progress};
+use crate::types::{IsolatedProgress, LetterKind, Offset, Progress};
 
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
@@ -20,7 +20,6 @@ pub(crate) struct View {
     removals: Option<u64>,
     /// The partition's earliest offset, read after the progress.
     earliest: Offset,
-    replays_letters: bool,
 }
 
 /// Why a record cannot pass a barrier.
@@ -39,9 +38,6 @@ impl View {
         isolated: Option<IsolatedProgress>,
         held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     ) -> Self {
-        // The partition's owner reports malformed marks.
-        let marks = Marks::from_bytes(&progress.other_marks()).unwrap_or_default();
-        let mut checkpoints = marks.checkpoints.into_iter().flatten();
         Self {
             progress: Progress::with_done(progress.next, progress.done.clone()),
             isolated,
@@ -49,7 +45,6 @@ impl View {
             held,
             removals: None,
             earliest: Offset::ZERO,
-            replays_letters: checkpoints.any(|it| it.unfinished_replay(progress.next).is_some()),
         }
     }
 
@@ -59,11 +54,6 @@ impl View {
 
     pub(crate) fn starting_at(self, earliest: Offset) -> Self {
         Self { earliest, ..self }
-    }
-
-    /// Whether records are unfinished whose letters were retired for a replay.
-    pub(super) const fn replays_letters(&self) -> bool {
-        self.replays_letters
     }
 
     pub(super) fn obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {

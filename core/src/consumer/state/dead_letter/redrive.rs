@@ -81,8 +81,7 @@ impl DeadLetterState {
         for owned in self.indexes.values_mut().filter(|it| it.claim.partition.log == log) {
             let partition = owned.claim.partition;
             let groups = owned.index.resume(|group, postponed| {
-                let place = (partition.partition, postponed.source);
-                let Some(wait) = earlier.wait(place, postponed.routing, group) else {
+                let Some(wait) = earlier.wait(partition.partition, postponed.routing, group) else {
                     return false;
                 };
                 let is_stuck = match wait.obstacle {

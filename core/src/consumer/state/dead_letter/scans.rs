@@ -242,9 +242,8 @@ impl DeadLetterState {
             if !owned.queues.takes(&job.scan, &group, at) {
                 continue;
             }
-            let place = (job.claim.partition.partition, letter.stored.offset);
-            let routing = letter.stored.routing;
-            if letter.may_follow_others() && job.earlier.wait(place, routing, &group).is_some() {
+            let (own, routing) = (job.claim.partition.partition, letter.stored.routing);
+            if letter.may_follow_others() && job.earlier.wait(own, routing, &group).is_some() {
                 owned.index.postpone(at, &letter, now);
             }
             match owned.index.offer(at, &letter) {
