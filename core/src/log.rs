@@ -226,6 +226,15 @@ pub trait Log: Send + Sync {
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) by default; [`Config`](ErrorKind::Config) for a count that the log
     /// does not allow, or if it could not keep the order of unfinished records.
+    ///
+    /// # Limits
+    /// - A skip or a seek cannot pass a record that may still wait at a barrier. Seek all partitions to the earliest
+    ///   offset or to a time instead. While dead letters are being replayed, let that replay finish first.
+    /// - A live seek to before a resize, or to before the growth of a Kafka topic with `growth_barrier`, is refused
+    ///   unless one member owns all partitions.
+    /// - A reset of one partition with `OffsetStore::forget` or another tool is not checked against the barriers.
+    /// - A custom `OffsetStore` must implement `read`. A wrapper around the log must forward `barriers`,
+    ///   `has_barriers`, `resizes` and `readable_partitions`.
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
         let operation = format!("resize log \"{}\" to {partitions} partitions", self.info().name);
         Err(Error::new(ErrorKind::Unsupported, operation)

@@ -42,6 +42,17 @@ use crate::transactions::{Transactions, elsewhere};
 /// # Durability
 /// [`Synced`](procession_core::Durability::Synced). A failover keeps acknowledged records only with synchronous
 /// replication.
+///
+/// # Limits
+/// - Keys are routed by SHA-256. There are no custom routers, sequence numbers or idempotent producers.
+/// - A record that is sent in a transaction has no offset until it is committed. One statement at a time assigns a
+///   log's offsets, so a transaction with very many records delays later ones.
+/// - A seek by time uses the time at which a record got its offset. If no process had the log open, that is later than
+///   its commit.
+/// - While another transaction keeps an old snapshot, vacuum frees nothing, so a busy log's tables grow. A snapshot in
+///   another database makes only its indexes grow.
+/// - If a failover or restore loses a resize, a consumer that reads one of the lost partitions stops with `NotFound`.
+///   Restart it.
 #[derive(Clone)]
 pub struct PostgresLog {
     pub(crate) handle: Arc<Handle>,

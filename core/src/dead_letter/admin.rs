@@ -64,6 +64,27 @@ const READS_MAX: u32 = 4;
 /// letters.redrive("case-7").await?;
 /// # Ok(()) }
 /// ```
+///
+/// # Limits
+/// - A missing event that is sent later queues behind its parked key. Send it through a second log of the subscription,
+///   as the `order_state_machine` example does.
+/// - Redrives wait while 75,000 redriven keys are stuck, or their next records take 32 MiB. The health reports that.
+/// - A partition cannot start while its dead-letter log is unavailable or full. A start reads all unfinished dead
+///   letters after an interrupted redrive, or if keys are parked under an `ordering_key`.
+/// - A command does not interrupt a running handler. On Kafka, or outside the primary of a shared log, a running
+///   redrive continues for a moment after a `discard`, `skip` or `supersede`. To rule that out, pause the consumer for
+///   the command.
+/// - If retention has removed the source of a parked record but not an earlier record of its key, a replay of that
+///   earlier one is refused. Redrive or discard the key first.
+/// - Abandon a replay only with procession's seek. After a reset with another tool, the dead letters that the replay
+///   retired do not come back. Nor do those whose records compaction replaces during the replay.
+/// - If retention overtakes a replay of dead letters, `OutOfRange::Latest` stops the consumer. A seek, or
+///   `OutOfRange::Earliest`, restores them.
+/// - After a resize, a plain or bypassed dead letter whose key has moved is redriven only by a consumer that owns both
+///   partitions. Otherwise the redrive fails with a warning. Redrive it while only one consumer runs, or send it again
+///   and discard it.
+/// - A record that is parked behind a moved key during a command can be missed. The key is then listed again, and needs
+///   another command.
 #[derive(Clone)]
 pub struct Letters {
     log: Arc<dyn Log>,

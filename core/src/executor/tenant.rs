@@ -80,6 +80,9 @@ impl TenantLimits {
     /// Each member takes the fraction of them that it has of the partitions. So a tenant reaches the rate only if it
     /// has records for every member. A member's part of the burst is at least one turn, and a new member must earn it
     /// first.
+    ///
+    /// At one turn a minute and three members, a new member's first turn therefore comes after three minutes. After
+    /// partitions are added, a member keeps its larger fraction until its log reports them.
     pub const fn shared(mut self, is_shared: bool) -> Self {
         self.shared = Some(is_shared);
         self

@@ -126,6 +126,24 @@ impl Admin {
     ///
     /// The token goes only to these peers, without TLS, and never through a proxy or a redirect. A forwarded request
     /// carries it only if its caller sent it.
+    ///
+    /// # Limits
+    /// - A peer is slow if it has not answered within 3 s; 5 s for `explain`, and up to 27 s for a seek.
+    /// - About 2,000 keys and tenants can be paused in memory; further pauses are refused. A replica that missed a
+    ///   pause or a resume learns it from its peers, which it asks every 5 s. If no running peer answers at its start,
+    ///   it logs a warning and starts without their pauses.
+    /// - A peer that reads a copy of the log, or runs a version before 0.1.3, is recognised as another log's only by
+    ///   its list of members. That needs both consumers to have joined, under different member names and without a
+    ///   Kafka `client.id` of your own.
+    ///
+    /// # Rotating the token
+    /// Replicas with different tokens cannot share the pauses that are in memory, so a rolling restart with a new token
+    /// ends them, and each replica logs `it has another token`. Stored pauses are not affected.
+    ///
+    /// 1. Note the `paused_groups` and `paused_tenants` of `GET /api/subscription`.
+    /// 2. If they must not run meanwhile, make the new replicas call `Handle::pause_group` or `pause_tenant` first.
+    /// 3. Restart all replicas. Until the last one has the new token, the view is partial and actions get status 502.
+    /// 4. Pause the keys and tenants again through the API, and remove the calls of step 2.
     pub fn peers(mut self, peers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.peers.extend(peers.into_iter().map(Into::into));
         self

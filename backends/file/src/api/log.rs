@@ -70,6 +70,13 @@ use crate::worker::join_others;
 ///   memory reads the index files during the call.
 /// - Reads copy records into shared slabs that total at most half of a consumer's byte budget (512
 ///   KiB to 256 MiB). Beyond that, each record gets its own allocation.
+/// - With retention, a log that fills a segment within 10 s reuses removed files without erasing them. Up to two
+///   segments of removed records stay on disk, unreadable through the log, until they are overwritten or the log is
+///   closed. Segments that version 0.1.2 sealed may keep removed records after their end, until retention removes them
+///   too.
+/// - Opening does not check every record, so some damage is found only by a read, a backup or `verify`. After a crash,
+///   a truncation of the newest data can look like an unfinished write, and is then only logged.
+/// - A log with 16 partitions can be resized about 7,900 times.
 ///
 /// # Files
 /// | File | Contents |

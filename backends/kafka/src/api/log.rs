@@ -87,6 +87,17 @@ use crate::config::KafkaOptions;
 /// # Dropping
 /// Dropping the last handle blocks until every appended record has an outcome, for about ten
 /// seconds at most.
+///
+/// # Limits
+/// - A producer's first records to a partition can fail with `Unknown` while later ones are stored, if the partition is
+///   new or its leader is changing. If a gap matters, await each send of a key, or use the spool.
+/// - After a topic grows, two producers can disagree about its count until each has been sending for 10 s. A member or
+///   relay that takes over trusts the count of the broker that it asks.
+/// - An old owner's commit can land after the new owner's. This causes repeats, never loss.
+/// - An idle subscription on 100 topics of one broker uses at most 25 threads and 5 connections. Each topic that a
+///   process sends to has its own producer, so that one topic's failure cannot stall another.
+/// - The `Slots` executor ignores the limit on commit metadata. Batches above its default of 3,000 records may commit
+///   late and repeat.
 #[derive(Clone)]
 pub struct KafkaLog(pub(super) Arc<Shared>);
 

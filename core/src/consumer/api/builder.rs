@@ -232,6 +232,10 @@ impl ConsumerBuilder {
     /// many restarts as a record has attempts, the redrives of that partition end. Their groups
     /// stay in the log, and each is reported with `Warning::Failed`. Redrive them one at a time to
     /// find the record, then skip or supersede it.
+    ///
+    /// After three or four crashes within an hour, the keys that were running start one at a time, over at most 15 s. A
+    /// key that was still running at five crashes waits for each such key that hangs, for up to 64 s. They count
+    /// against their tenant's concurrency while they wait.
     pub fn on_exhausted(mut self, policy: Policy) -> Self {
         self.options.policies.all = policy;
         self
@@ -365,6 +369,18 @@ impl ConsumerBuilder {
     /// A store that drops `Progress::marks` loses the cursors, so all records above the committed
     /// offset repeat, in order. If your store has a size limit and relies on `Progress::done` never
     /// shrinking, set this to 0.
+    ///
+    /// # Limits
+    /// - While all workers are busy, a backlog of more than about 1,000 keys is not isolated, so newer keys wait for
+    ///   it, unless they belong to another tenant. On Kafka without an overflow log, they also wait behind more than
+    ///   about 30 busy tenants.
+    /// - A single record that fills its partition's budget delays that partition.
+    /// - If compaction, Kafka's retention or `trim_unfinished` removes a part of an isolated backlog, a new owner may
+    ///   be unable to verify the cursors of tenants or of an `ordering_key`. Records then repeat, unless you set
+    ///   `trust_function_names`.
+    /// - Other Kafka clients and version 0.1.0 ignore cursors, and version 0.1.1 does if there are many or a tenant has
+    ///   one. They repeat every record above the committed offset, and lose none. After a resize, they can repeat
+    ///   records without their successors, so let the keys catch up before a downgrade.
     pub const fn isolated_groups_max(mut self, groups: usize) -> Self {
         self.options.isolated_groups_max = groups;
         self
@@ -521,6 +537,9 @@ impl ConsumerBuilder {
     /// By default the consumer stops with [`Config`](crate::ErrorKind::Config). To find such a key before it runs, each
     /// member of a resized log also reads all partitions, for as long as it runs. This option saves
     /// those reads.
+    ///
+    /// The check remembers at least 32,768 keys. It can miss a split whose records are further apart, or one in a much
+    /// busier partition that it has not read yet. It also applies to a Kafka topic with `growth_barrier`.
     pub const fn allow_split_groups(mut self) -> Self {
         self.options.allows_split_groups = true;
         self
@@ -610,6 +629,9 @@ impl ConsumerBuilder {
     /// # Ordering
     /// The order does not change. A log time more than ten seconds in the future is taken to be wrong. That record is
     /// due `delay` after this member first finds it in the log, and only its group waits for it.
+    ///
+    /// That wait starts again after a restart or a handoff. On Kafka, thousands of such keys can then hold up their
+    /// partition for one delay.
     pub const fn delay_by(mut self, delay: Duration) -> Self {
         self.options.delay = if delay.is_zero() { None } else { Some(delay) };
         self
@@ -753,6 +775,10 @@ impl ConsumerBuilder {
     /// partitions of a crashed member when that member's session expires. It stops when all
     /// partitions are finished, or when the others have made no progress for two session timeouts.
     /// With a custom [`store`](Self::store), each member stops after its own partitions.
+    ///
+    /// To handle only the records that were there at the start, read the log's ends in the first turn, and postpone
+    /// every record at or beyond its partition's end. The consumer does not wait for those. Do not use `filter` for
+    /// this, because it finishes the records that it rejects.
     pub const fn until_end(mut self) -> Self {
         self.options.until_end = true;
         self

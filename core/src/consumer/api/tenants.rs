@@ -45,6 +45,15 @@ impl ConsumerBuilder {
     /// isolated tenants are then discarded with [`Warning::IsolationDiscarded`](crate::Warning::IsolationDiscarded),
     /// and records repeat in order. To notice a change under the same name, a member that takes over a partition with
     /// cursors reads its backlog once before the first turn.
+    ///
+    /// # Limits
+    /// - Among the isolated keys of a partition, a tenant that is paused or down counts as 2 keys, and any other as up
+    ///   to 16. On Kafka, the long keys of tenants can take half of the room in the commit metadata.
+    /// - The healthy keys of isolated tenants pass about 60,000 stuck keys, shared among all stuck tenants that are not
+    ///   paused; those that are down get what the others leave. The health reports a tenant that has more, unless its
+    ///   breaker is open.
+    /// - A member applies a control that another has stored within about a second. Versions before 0.1.3 ignore stored
+    ///   controls.
     pub fn tenant(
         mut self,
         name: impl Into<Arc<str>>,

@@ -45,6 +45,17 @@ use crate::executor::{CircuitRules, Timeline};
 ///     builder.circuit_breaker(CircuitBreaker::default().min_groups(20))
 /// }
 /// ```
+///
+/// # Limits
+/// - Ten bad records in a row look like an outage. They reach the policy only after other records succeed. If there are
+///   no others, `until_end` does not end.
+/// - While a breaker is open, a few healthy keys among very many failing ones wait until a probe finds them.
+/// - With the `Slots` executor, a key that waits for the breaker or is paused keeps its slot, so the keys that share
+///   the slot wait too.
+/// - If fewer than ten keys of a tenant fail and none succeeds, and `give_up_after` is set with long retries, its
+///   breaker opens after 20 s. Only the failing keys are then given up.
+/// - After a tenant was given up, its newer records and redrives are probes. Once it has had none for a while, the time
+///   starts again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]

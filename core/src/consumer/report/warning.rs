@@ -23,6 +23,8 @@ pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget
 pub enum Warning {
     /// Almost every record has a distinct key, so almost nothing is ordered. The key may contain an
     /// operation or a serial number instead of only the entity.
+    ///
+    /// Remedy: Use only the entity's id as the key. Ignore this if each entity really has one record.
     KeysNearlyUnique {
         /// The number of sampled records.
         records: u64,
@@ -30,6 +32,8 @@ pub enum Warning {
         keys: u64,
     },
     /// The [circuit breaker](crate::CircuitBreaker) has opened. Its closing is logged at `INFO`.
+    ///
+    /// Remedy: Fix the dependency that the error names. The breaker closes by itself.
     #[non_exhaustive]
     CircuitOpened {
         /// The failure that opened it, with its sources.
@@ -39,6 +43,8 @@ pub enum Warning {
     },
     /// One group has so many of the records that it limits throughput, because a group runs one
     /// turn at a time.
+    ///
+    /// Remedy: Use a finer key, or handle several records per turn with `batch`.
     GroupDominates {
         /// The group.
         group: GroupKey,
@@ -49,6 +55,8 @@ pub enum Warning {
     },
     /// For ten seconds, a group's records have arrived faster than its turns finished them. Reported again only
     /// after it has caught up.
+    ///
+    /// Remedy: Use a finer key, `batch` or a faster handler. More concurrency does not help.
     #[non_exhaustive]
     GroupHot {
         /// The partition.
@@ -62,6 +70,8 @@ pub enum Warning {
     },
     /// A lagging group was [isolated](crate::ConsumerBuilder::isolated_groups_max): its backlog stays in the log,
     /// and the other groups continue.
+    ///
+    /// Remedy: None, unless the key stays behind. In that case, explain the key.
     #[non_exhaustive]
     GroupIsolated {
         /// The partition.
@@ -76,6 +86,8 @@ pub enum Warning {
         service_time: Option<Duration>,
     },
     /// An isolated group has caught up. Logged at `INFO`.
+    ///
+    /// Remedy: None.
     #[non_exhaustive]
     GroupRejoined {
         /// The partition.
@@ -85,6 +97,9 @@ pub enum Warning {
     },
     /// More groups lag than can be [isolated](crate::ConsumerBuilder::isolated_groups_max), so the partition is
     /// read only as fast as they continue. Reported again only after the partition has had room.
+    ///
+    /// Remedy: Fix the lagging keys, raise `budget`, or set `tenant`, `park_when_full` or, on Kafka,
+    /// `progress_overflow`.
     #[non_exhaustive]
     IsolationFull {
         /// The partition.
@@ -98,6 +113,9 @@ pub enum Warning {
     },
     /// The committed cursors of isolated groups cannot be used, so finished records are delivered again. If they are
     /// from before a resize, the consumer stops with [`Mismatch`](crate::ErrorKind::Mismatch) instead.
+    ///
+    /// Remedy: None now: the records repeat in order. Next time, let isolated keys catch up before you change the
+    /// setting that the warning names.
     #[non_exhaustive]
     IsolationDiscarded {
         /// The partition.
@@ -109,6 +127,8 @@ pub enum Warning {
     },
     /// A partition has had a second unclean stop within an hour, before the records of the first were finished. One
     /// of them may crash the process, so each is committed as running before it starts, which is slower.
+    ///
+    /// Remedy: Find out why the process was killed. If a record is the cause, the failure policy eventually takes it.
     #[non_exhaustive]
     CrashLoop {
         /// The partition.
@@ -118,6 +138,8 @@ pub enum Warning {
     },
     /// A log has refused an [output](crate::Turn::emit), or the outcome of a transaction is unknown. The consumer has
     /// dropped the partition's unsent outputs, and its uncommitted records run again.
+    ///
+    /// Remedy: Fix the cause in the error. A refused output makes its `emit` fail when the record runs again.
     #[non_exhaustive]
     OutputsDiscarded {
         /// The source partition.
@@ -127,6 +149,8 @@ pub enum Warning {
     },
     /// The backlog of isolated groups cannot be read. The read is retried. Reported again only after a read has
     /// succeeded.
+    ///
+    /// Remedy: Restore access to the log.
     #[non_exhaustive]
     CatchUpWaits {
         /// The name of the log.
@@ -137,6 +161,8 @@ pub enum Warning {
     /// The oldest backlog of the partition's isolated groups is in the last quarter of the log's retention.
     /// [`OutOfRange`](crate::OutOfRange) applies when it is deleted. Reported again only after it has left that
     /// quarter.
+    ///
+    /// Remedy: Unblock the key, or raise the retention.
     #[non_exhaustive]
     RetentionNear {
         /// The partition.
@@ -148,6 +174,8 @@ pub enum Warning {
     },
     /// A partition cannot be claimed because a store, fence or log is unavailable. The claim is
     /// retried. Each cause is reported once per claim, up to four.
+    ///
+    /// Remedy: Restore the store, fence or log that the error names.
     ClaimWaits {
         /// The partition.
         partition: PartitionId,
@@ -156,24 +184,33 @@ pub enum Warning {
     },
     /// The start offsets of a new subscription cannot be resolved because the store or a log is
     /// unavailable. The member retries, and joins when it succeeds. Reported once per request.
+    ///
+    /// Remedy: Restore the store or log that the error names.
     StartWaits {
         /// The error.
         error: String,
     },
     /// No turn can start, because the member has not received its assignment or has lost contact
     /// with the coordinator. Reported once per occurrence.
+    ///
+    /// Remedy: Check the connection to the broker, the database or the primary of a shared log.
     MemberWaits {
         /// The likely cause.
         why: String,
     },
     /// A log that matched the subscription's pattern was deleted, or is no source any more. Its running turns were
     /// cancelled, and its unfinished records do not run. The other logs continue.
+    ///
+    /// Remedy: None if the deletion was intended.
     #[non_exhaustive]
     LogRemoved {
         /// The name of the log.
         log: String,
     },
     /// The partition count of a log has changed, so keys have moved to other partitions.
+    ///
+    /// Remedy: None if order is kept. Otherwise check the keys that had unfinished records, and next time drain first
+    /// or use a barrier.
     #[non_exhaustive]
     PartitionsChanged {
         /// The name of the log.
@@ -190,6 +227,8 @@ pub enum Warning {
     /// that has waited longest, again each time its wait has doubled, and when
     /// [`until_end`](crate::ConsumerBuilder::until_end) stops without them. Also reported when a redrive or discard
     /// begins to wait for parked records in an earlier partition that no command covers.
+    ///
+    /// Remedy: Explain the key in its earlier partition. If it is parked there, redrive or discard it.
     #[non_exhaustive]
     BarrierWaits {
         /// The partition of the waiting record.
@@ -207,6 +246,8 @@ pub enum Warning {
     },
     /// The barriers of a partition, or the progress that they wait for, cannot be read. The records wait, and the
     /// read is retried. Reported again only after a read has succeeded.
+    ///
+    /// Remedy: Restore access to the log and its progress store.
     #[non_exhaustive]
     BarrierUnavailable {
         /// The partition that cannot be queried.
@@ -216,6 +257,8 @@ pub enum Warning {
     },
     /// Partitions of the subscription are not being read, although this member works: no member owns them, or
     /// their broker returns no records. Reported once per occurrence.
+    ///
+    /// Remedy: Follow the advice in the warning. Check the other members and the partitions' brokers.
     #[non_exhaustive]
     PartitionsUnread {
         /// The partitions.
@@ -224,10 +267,14 @@ pub enum Warning {
         why: String,
     },
     /// This member has no partitions, because there are more members than partitions.
+    ///
+    /// Remedy: Run fewer members or add partitions, unless you want a standby.
     NothingAssigned,
     /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
     /// records. This is expected for a new subscription. For an existing one it means that its offsets
     /// expired or were deleted.
+    ///
+    /// Remedy: If the subscription is not new, seek back to handle those records.
     BacklogSkipped {
         /// The partition.
         partition: PartitionId,
@@ -238,6 +285,8 @@ pub enum Warning {
     },
     /// A commit failed and is being retried, or has had no answer for 30 s. Until one succeeds, a crash repeats everything since the last
     /// commit. Reported again only after a commit has succeeded.
+    ///
+    /// Remedy: Restore the progress store: the disk, the database or the group coordinator.
     CommitFailed {
         /// The error, with its causes.
         error: String,
@@ -245,6 +294,8 @@ pub enum Warning {
     /// A waiting group is being parked to free its partition; see
     /// [`park_when_full`](crate::ConsumerBuilder::park_when_full). If a retry is running and succeeds, the group
     /// continues instead.
+    ///
+    /// Remedy: Fix the failure, then redrive the key.
     GroupParked {
         /// The partition.
         partition: PartitionId,
@@ -255,6 +306,8 @@ pub enum Warning {
     },
     /// The progress of a partition has as many holes as the executor tracks, so the partition is not read
     /// until waiting groups continue. Reported again only after half of them have.
+    ///
+    /// Remedy: Fix the failing keys, or set `park_when_full`.
     ProgressFull {
         /// The partition.
         partition: PartitionId,
@@ -262,6 +315,8 @@ pub enum Warning {
         groups: usize,
     },
     /// Retention removed records that this subscription had not handled.
+    ///
+    /// Remedy: Recover those records from their source. Raise the retention, or reduce the lag.
     Skipped {
         /// The partition.
         partition: PartitionId,
@@ -275,6 +330,8 @@ pub enum Warning {
     /// an unfinished one. At the limit most of the partition waits, unless groups are
     /// [parked](crate::ConsumerBuilder::park_when_full). Reported again only after the size has
     /// fallen below a quarter.
+    ///
+    /// Remedy: Fix the first unfinished record, or set `park_when_full` or `progress_overflow`.
     ProgressGrows {
         /// The partition.
         partition: PartitionId,
@@ -289,6 +346,8 @@ pub enum Warning {
     /// partition, they are [isolated](crate::ConsumerBuilder::isolated_groups_max) or
     /// [parked](crate::ConsumerBuilder::park_when_full); otherwise its other groups stall. Reported again
     /// only after they have held less.
+    ///
+    /// Remedy: Fix the failing keys, raise `budget`, or set `park_when_full`.
     HeldBack {
         /// The partition.
         partition: PartitionId,
@@ -303,6 +362,8 @@ pub enum Warning {
     /// With [`Retry::for_up_to`](crate::Retry::for_up_to) and [`Retry::unlimited`](crate::Retry::unlimited),
     /// it is reported after about a minute or three quarters of the time limit, whichever is sooner,
     /// and again each time the wait has doubled.
+    ///
+    /// Remedy: Fix the cause in the error. Pause the key to keep its remaining attempts meanwhile.
     KeepsFailing {
         /// The partition.
         partition: PartitionId,
@@ -319,6 +380,8 @@ pub enum Warning {
     },
     /// A record failed permanently or exhausted its retries, and the [`Policy`](crate::Policy)
     /// applies.
+    ///
+    /// Remedy: Fix the cause. Then redrive the key, or retry it if it is blocked.
     Failed {
         /// The partition.
         partition: PartitionId,
@@ -333,6 +396,8 @@ pub enum Warning {
     },
     /// Writes to a dead-letter or park log are failing. The failed records stay in place, and their
     /// groups wait. Reported again after a write has succeeded, and during a claim once for each cause.
+    ///
+    /// Remedy: Restore that log, or give it more space or a higher limit on record size.
     LettersRefused {
         /// The name of the log.
         log: String,
@@ -341,6 +406,8 @@ pub enum Warning {
     },
     /// A turn has run for 30 s, and its group waits. Reported once per turn, unless the
     /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is shorter.
+    ///
+    /// Remedy: If the handler hangs, skip the record, and set `turn_timeout`.
     #[non_exhaustive]
     TurnSlow {
         /// The partition.
@@ -355,6 +422,8 @@ pub enum Warning {
     /// A turn exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) but cannot be
     /// cancelled, because its handler blocks the thread or the application holds its delivery. Its
     /// group waits, and its eventual result counts. Reported once per turn.
+    ///
+    /// Remedy: Give the blocking call its own timeout, or finish the delivery. A restart also ends the turn.
     TurnStuck {
         /// The partition.
         partition: PartitionId,
@@ -367,6 +436,8 @@ pub enum Warning {
     },
     /// A dead-letter or park log has limited retention, so it can delete records before they are redriven.
     /// Reported at start.
+    ///
+    /// Remedy: Remove the limit. On Kafka, set `retention.ms=-1` and `retention.bytes=-1`.
     #[non_exhaustive]
     DeadLetterRetention {
         /// The name of the log.
@@ -378,6 +449,8 @@ pub enum Warning {
     },
     /// Dead letters were deleted from their log before they were redriven or discarded. For parked and cascaded
     /// records this is an error, unless [`abandon_letters`](crate::ConsumerBuilder::abandon_letters) is set.
+    ///
+    /// Remedy: Check that log's retention. Seek back if the source log still has the records.
     #[non_exhaustive]
     DeadLettersLost {
         /// The source partition.
@@ -387,6 +460,8 @@ pub enum Warning {
     },
     /// The progress of a partition was reset. Dead letters at or above the new position were retired, and their
     /// records are delivered again from the source log.
+    ///
+    /// Remedy: Let the replay finish. To abandon it, use procession's seek, which restores the dead letters.
     #[non_exhaustive]
     DeadLettersRetired {
         /// The source partition.
@@ -402,6 +477,8 @@ pub enum Warning {
     },
     /// A seek or retention has skipped records whose dead letters were [retired](Self::DeadLettersRetired). The letters
     /// are back in their log, and parked keys are parked again.
+    ///
+    /// Remedy: Redrive or discard them.
     #[non_exhaustive]
     DeadLettersRestored {
         /// The source partition.
@@ -413,6 +490,8 @@ pub enum Warning {
     },
     /// The SQL inbox skips records that it has applied before. That is expected for a few records after a crash.
     /// After a seek it means that the replay has no effect. Reported once per claim.
+    ///
+    /// Remedy: None after a crash. To apply records again, seek with `forget`.
     #[non_exhaustive]
     ReplaySkipped {
         /// The partition.
@@ -422,6 +501,8 @@ pub enum Warning {
     },
     /// The SQL inbox skipped a record because it has applied an event with the same id and another key. Reported once
     /// per claim.
+    ///
+    /// Remedy: Give each event its own id. Do not copy the event id header to derived records.
     #[non_exhaustive]
     EventIdReused {
         /// The partition.
@@ -431,9 +512,13 @@ pub enum Warning {
     },
     /// The consumer leases its turns, and has had no worker process for the duration of a lease. Reported again only
     /// after a worker has connected.
+    ///
+    /// Remedy: Start a worker with the lease server's folder.
     NoWorkers,
     /// A worker process disconnected or stopped renewing its leases while it held this turn. It counts as an attempt,
     /// unless the worker held other leases too.
+    ///
+    /// Remedy: Find out why the worker exited or was suspended. The turn runs again.
     #[non_exhaustive]
     LeaseLost {
         /// The partition.
@@ -449,6 +534,8 @@ pub enum Warning {
     },
     /// A [tenant](crate::ConsumerBuilder::tenant) was isolated: its backlog stays in the log, and the other tenants
     /// continue.
+    ///
+    /// Remedy: None, unless the tenant stays behind. In that case, check its limits and its errors.
     #[non_exhaustive]
     TenantIsolated {
         /// The partition.
@@ -461,6 +548,8 @@ pub enum Warning {
         records: u64,
     },
     /// An isolated tenant has caught up. Logged at `INFO`.
+    ///
+    /// Remedy: None.
     #[non_exhaustive]
     TenantRejoined {
         /// The partition.
@@ -470,6 +559,8 @@ pub enum Warning {
     },
     /// A source log is compacted, which can make the cursors of isolated keys and tenants unusable; see
     /// [`trust_function_names`](crate::ConsumerBuilder::trust_function_names). Reported at start.
+    ///
+    /// Remedy: Set `trust_function_names`, and rename the function whenever its results change.
     #[non_exhaustive]
     SourceCompacted {
         /// The name of the log.
@@ -478,6 +569,8 @@ pub enum Warning {
     /// The [overflow log](crate::ConsumerBuilder::progress_overflow) of an `exactly_once` consumer has limited retention.
     /// If it deletes progress while the subscription is stopped, only a seek that repeats outputs lets it continue.
     /// Reported at start.
+    ///
+    /// Remedy: Make the limit longer than any downtime, or remove it.
     #[non_exhaustive]
     OverflowRetention {
         /// The name of the log.
@@ -489,6 +582,8 @@ pub enum Warning {
     },
     /// The [stored controls](crate::Handle::store_control) cannot be read, or one needs a newer release. A starting
     /// member waits until it can read them, and a running one keeps those that it has. Reported once per cause.
+    ///
+    /// Remedy: Restore access to the log of controls, or upgrade this member.
     #[non_exhaustive]
     ControlsUnread {
         /// The error.

@@ -53,6 +53,9 @@ struct Sources<'a> {
 /// On a [resized](Log::resize) file log it follows each key from partition to partition, and reports it once. If keys have
 /// moved in a Kafka topic, it reads the topic twice more, to compare their old partitions with their present ones. That
 /// needs the producers' router. Two old partitions of a key are compared only with a growth barrier.
+///
+/// After a move to another server that does not copy sequences, it can report a wrong order if the inbox runs under
+/// `SERIALIZABLE`, or continues without a new claim. Advance the sequence of `procession_inbox.serial` first.
 #[must_use]
 pub struct Reconcile<DB: Database> {
     inbox: Inbox<DB>,

@@ -90,6 +90,12 @@ impl OpenOptions {
     /// The socket gets the owner and group of the file `lock`. Its group and other users can
     /// connect only if their mode bits let them write both `lock` and the folder when the primary
     /// opens the log. Access control lists are not evaluated.
+    ///
+    /// # Limits
+    /// - A log allows 64 handles, which must all use the same protocol version.
+    /// - A failed write makes the log unusable for all processes, until the primary closes it or exits.
+    /// - With your own `OffsetStore`, a member that resumes after its lease may stop with `Fenced`. If it was claiming
+    ///   a partition, the new owner may stop instead.
     pub const fn shared(self) -> SharedOptions {
         SharedOptions {
             options: self,

@@ -58,6 +58,12 @@ const LEASE_RANGE: RangeInclusive<Duration> =
 /// After a timeout, the consumer waits one lease duration for a handler that cannot be cancelled,
 /// and then continues its group. A lost lease never opens the circuit breaker. If it is an attempt,
 /// it is counted in `turns_panicked`.
+///
+/// # Limits
+/// - A handler's error reaches the consumer as at most 4,096 characters of text. A `Failure` keeps its class.
+/// - A worker cannot emit outputs. The turn's `tracing` span is in the consumer's process.
+/// - A user can connect only if they may write the folder and its file `lock`. Set those modes before the server
+///   starts.
 #[derive(Debug)]
 #[must_use = "a server does nothing until it is run"]
 pub struct LeaseServer {

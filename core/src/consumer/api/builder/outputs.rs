@@ -30,6 +30,14 @@ impl ConsumerBuilder {
     ///
     /// [`build`](Self::build) refuses an output that is also a dead-letter, park or overflow log of this consumer, and
     /// a consumer with an inbox. A subscription by pattern does not read its own outputs.
+    ///
+    /// # Limits
+    /// - Without `exactly_once`, a source key's outputs with the same key go to Kafka, a memory log or a custom log one
+    ///   round trip at a time, because such a log can refuse one record and store the next. Keyless outputs count as
+    ///   one key. While a commit needs 128 round trips, the consumer starts no turn.
+    /// - Keyless outputs of keyless records all go to one partition. Outputs without a key have no order across a
+    ///   resize of their log.
+    /// - A newly assigned partition waits until its output topics on Kafka are available.
     pub fn output(mut self, output: &Output) -> Self {
         let uuid = output.log.info().uuid;
         if self.options.outputs.iter().all(|log| log.info().uuid != uuid) {
@@ -50,6 +58,25 @@ impl ConsumerBuilder {
     /// [`IsolationDiscarded`](crate::Warning::IsolationDiscarded) and repeat records, this one stops with
     /// [`Mismatch`](crate::ErrorKind::Mismatch). So set [`trust_function_names`](Self::trust_function_names) for a
     /// compacted source, and keep an [overflow log](Self::progress_overflow) for longer than any downtime.
+    ///
+    /// It stops with `Corrupt` if a Kafka commit was written by another library, was copied by a mirror, or covers
+    /// records that were truncated. After either error, seek the partition to its committed offset to accept repeated
+    /// outputs.
+    ///
+    /// A PostgreSQL database and a restored copy with the same name look the same. Outputs go to the database of the
+    /// source log.
+    ///
+    /// # On Kafka
+    /// - Every partition of a transaction needs a leader when it ends. Otherwise Kafka 4.3.1 reports success but writes
+    ///   no marker there, and logs `Couldn't find leader endpoint`. Outputs can then repeat or be aborted, or hold back
+    ///   `read_committed` readers until `kafka-transactions.sh abort`. This happens when a partition's last replica
+    ///   shuts down, and the client gets no error.
+    /// - After a rebalance or a broker restart, an aborted transaction is sent again. Handlers repeat only for a
+    ///   partition that the member has lost, or if the outcome is unknown.
+    /// - All outputs use the `compression.type` of the first output topic that has one.
+    /// - If outputs are still being stored at the transaction timeout, as behind a quota, the member doubles the
+    ///   timeout, up to 5 minutes. It never changes a `transaction.timeout.ms` that you set.
+    /// - Commits fail while an output topic is missing. After 30 s of that, the consumer stops.
     pub const fn exactly_once(mut self) -> Self {
         self.options.exactly_once = true;
         self

@@ -81,51 +81,97 @@ pub struct HeadRecord {
 #[non_exhaustive]
 pub enum GroupCondition {
     /// It has no unfinished record.
+    ///
+    /// Remedy: None. If you expected a record, check the spelling of the key and the producer's partitioner.
     Idle,
     /// Its first unfinished record has not been read from the log yet.
+    ///
+    /// Remedy: Fix the key that `waits_for` names, if there is one.
     NotFetched,
     /// This member does not own its partition. Its head is the first record that is not committed.
+    ///
+    /// Remedy: Ask the member that `owner` names.
     NotOwned,
     /// It has no unfinished record as far as the log could be searched.
+    ///
+    /// Remedy: Ask again when the partition has less lag.
     Unknown,
     /// It waits for a concurrency slot.
+    ///
+    /// Remedy: If it waits for long, raise `concurrency` or add members.
     Ready,
     /// Its turn is running.
+    ///
+    /// Remedy: If the handler hangs, skip the record, and set `turn_timeout`.
     Running,
     /// Its head has failed, and waits to be retried.
+    ///
+    /// Remedy: Fix the cause in `last_error`. The key continues by itself.
     BackingOff,
     /// It waits for a batch to fill, the group interval, a commit, or a turn of an earlier claim.
+    ///
+    /// Remedy: None. It continues by itself.
     Waiting,
     /// It waits because the progress of its partition is at the size limit.
+    ///
+    /// Remedy: Fix the stuck keys of its partition. On Kafka, set `progress_overflow`.
     ProgressFull,
     /// The consumer, its partition, its tenant or the group is paused.
+    ///
+    /// Remedy: Resume whatever is paused.
     Paused,
     /// It waits for the circuit breaker.
+    ///
+    /// Remedy: Fix the dependency that is down. The key continues by itself.
     CircuitOpen,
     /// Its head has failed, and waits for [`Handle::retry_blocked`](crate::Handle::retry_blocked).
+    ///
+    /// Remedy: Fix the cause and retry the key, or skip the record.
     Blocked,
     /// Its records go to a park log until it is redriven.
+    ///
+    /// Remedy: Fix the cause and redrive the key, or discard its records.
     Parked,
     /// Its records follow a failed one to the dead-letter log until it is redriven.
+    ///
+    /// Remedy: Fix the cause and redrive the key, or discard its records.
     Cascading,
     /// Its dead letters are being redriven.
+    ///
+    /// Remedy: None. Its newer records run after the redrive.
     Redriving,
     /// It has moved to this partition in a [resize](crate::Log::resize), and waits for its earlier records.
+    ///
+    /// Remedy: Fix the key in the partition that `barrier` names.
     AtBarrier,
     /// Its first unfinished record cannot be read until a Kafka producer commits or aborts an open transaction.
+    ///
+    /// Remedy: Wait for the transaction to end, or fix its producer.
     BehindTransaction,
     /// Its head was running when a process crashed, and waits to run alone.
+    ///
+    /// Remedy: None. The record runs, and reaches the failure policy if it keeps crashing the process.
     Suspect,
     /// Its handler has [postponed](crate::Failure::postpone) its head or [its tenant](crate::Failure::postpone_tenant).
+    ///
+    /// Remedy: None. `due_in` has the time that is left.
     Postponed,
     /// It waits for the [limits](crate::TenantLimits) of its tenant.
+    ///
+    /// Remedy: None, or raise the tenant's limits.
     TenantLimit,
     /// Its first unfinished record is not due yet; see [`delay_by`](crate::ConsumerBuilder::delay_by).
+    ///
+    /// Remedy: None. `due_in` has the time that is left.
     Delayed,
     /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget, or need 128
     /// round trips.
+    ///
+    /// Remedy: Check that the output logs are available. If one key emits many records, use `exactly_once`.
     OutputsFull,
     /// It waits while the consumer looks for a record that [crashes the process](crate::Warning::CrashLoop).
+    ///
+    /// Remedy: None. The search ends by itself.
     CrashGuard,
 }
 

@@ -27,35 +27,59 @@ pub struct Health {
 #[non_exhaustive]
 pub enum HealthProblem {
     /// It has stopped, or is stopping after an error. It is not live.
+    ///
+    /// Remedy: Fix the cause in the error, if there is one, and restart it.
     #[non_exhaustive]
     Stopped {
         /// The error with its sources, if it failed.
         error: Option<String>,
     },
     /// Its future has not been polled for 30 s, or its thread is blocked. It is not live.
+    ///
+    /// Remedy: Move blocking code out of async handlers, or use `run_blocking`.
     NotPolled,
     /// It has not been started, or has not received its first assignment.
+    ///
+    /// Remedy: If it lasts, look for the warnings `MemberWaits` and `StartWaits`.
     Joining,
     /// It has partitions, and none of them has been claimed yet.
+    ///
+    /// Remedy: If it lasts, look for the warning `ClaimWaits`.
     Claiming,
     /// It has lost contact with the coordinator.
+    ///
+    /// Remedy: Restore the connection. The member joins again by itself.
     SessionLost,
     /// Commits have been failing or pending for ten seconds.
+    ///
+    /// Remedy: Restore the progress store. The warning `CommitFailed` has the error.
     CommitsFailing,
     /// The [circuit breaker](crate::CircuitBreaker) is open.
+    ///
+    /// Remedy: Fix the dependency that is down.
     CircuitOpen,
     /// It is [paused](crate::Handle::pause).
+    ///
+    /// Remedy: Resume it.
     Paused,
     /// It is draining for a shutdown.
+    ///
+    /// Remedy: None.
     ShuttingDown,
     /// It leases its turns to worker processes, and none is connected.
+    ///
+    /// Remedy: Start a worker.
     NoWorkers,
     /// Some partitions of the subscription are not being read; see
     /// [`Warning::PartitionsUnread`](crate::Warning::PartitionsUnread).
+    ///
+    /// Remedy: Follow the advice in that warning.
     PartitionsUnread,
     /// More groups lag than can be [isolated](crate::ConsumerBuilder::isolated_groups_max), so newer records wait for
     /// them, or so many are stuck in a redrive that no other can be redriven. The consumer stays ready, because another
     /// member would have the same problem.
+    ///
+    /// Remedy: Fix the stuck keys, or follow the advice in `remedy`.
     #[non_exhaustive]
     PartitionsBlocked {
         /// How many partitions of this member are affected.
@@ -65,6 +89,8 @@ pub enum HealthProblem {
     },
     /// It looks for a record that [crashes the process](crate::Warning::CrashLoop), so some records run more slowly.
     /// The consumer stays ready.
+    ///
+    /// Remedy: Find out why the process was killed. The search ends by itself.
     #[non_exhaustive]
     CrashGuard {
         /// How many partitions of this member are affected.
@@ -72,6 +98,8 @@ pub enum HealthProblem {
     },
     /// For a minute, no turn has started or a full partition has not been read, although a worker is free and records
     /// wait that no pause, limit, delay or failure of their own explains. The consumer stays ready.
+    ///
+    /// Remedy: Follow `cause`, and explain the oldest keys in the status.
     #[non_exhaustive]
     Stalled {
         /// What holds them. The wording is not stable.

@@ -133,7 +133,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct LetterLog {
-    /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC
+    /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
     #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = Location::parser())]
     pub(super) location: Location,
     #[command(flatten)]
