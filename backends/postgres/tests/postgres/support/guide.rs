@@ -1,10 +1,13 @@
-//! The commands of the PostgreSQL guide.
+//! The commands of the PostgreSQL guides.
 
-const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres.md");
+const GUIDES: [&str; 2] = [
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres.md"),
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres-operations.md"),
+];
 
 /// All code blocks between a heading and the next.
 pub(crate) fn guide<const N: usize>(heading: &str) -> [String; N] {
-    let guide = std::fs::read_to_string(GUIDE).unwrap();
+    let guide = GUIDES.map(|path| std::fs::read_to_string(path).unwrap()).concat();
     let (_, rest) = guide.split_once(&format!("# {heading}\n")).unwrap();
     let section = rest.split("\n##").next().unwrap();
     let blocks = section.split("```").skip(1).step_by(2);
