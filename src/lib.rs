@@ -79,7 +79,8 @@
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
 //! | `cli` | The `procession` CLI, which sends, prints and consumes records, inspects and moves subscriptions, and manages dead letters |
-//! | `full` | All of the above except `kafka-*` |
+//! | `http-tls` | `https` endpoints for the CLI's `consume --http`, with rustls |
+//! | `full` | All of the above except `kafka-*`, `postgres-tls` and `http-tls` |
 //!
 //! Features are additive. Without a [`Runtime`], handlers run inside the future that you poll, on any
 //! executor.
@@ -87,6 +88,8 @@
 //! # Limits
 //! A file log is for one host. Several processes can use it if each opens it with `shared()`.
 //! Adding partitions to a Kafka topic reorders keys, unless it is drained first or has a growth barrier.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "file")]
 mod any_log;

@@ -15,6 +15,8 @@
 //! | [`Runtime`] | Supply a clock, timers and tasks |
 //! | [`Router`], [`Codec`], [`Fence`], [`Observer`] | Partition keys, encode payloads, fence a sink, record a history |
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod codec;
 mod consumer;
 mod controls;

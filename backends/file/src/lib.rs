@@ -18,6 +18,7 @@
 //! All I/O goes through [`disk::Disk`], and the workers can be stepped without threads ([`Steps`]),
 //! so simulations run the production code.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
 // < `progress` < `append` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.

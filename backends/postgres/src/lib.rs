@@ -1,5 +1,7 @@
 //! PostgreSQL as a backend of procession: a log, an offset store and a membership on your own sqlx pool.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod api;
 mod controls;
 mod db;

@@ -114,6 +114,8 @@
 //! It loads nothing from elsewhere, and its content security policy forbids parsing any string as
 //! HTML. The browser keeps the token until the tab is closed.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod access;
 mod admin;
 mod api;

@@ -18,6 +18,8 @@
 //!
 //! Each of the three folders is a file log inside the spool's folder.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod event_id;
 mod half;
 mod options;

@@ -1,5 +1,6 @@
 //! A transactional inbox, an outbox and timers for procession, on your own sqlx pool.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     not(any(feature = "postgres", feature = "sqlite")),
     allow(

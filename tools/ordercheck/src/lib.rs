@@ -53,6 +53,8 @@
 //! - A group stays parked across `trim` and `reset`. A record that was trimmed, redriven and then
 //!   passed by a reset is terminal again, even if a second reset goes back below it.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod check;
 mod event;
 pub mod explain;
