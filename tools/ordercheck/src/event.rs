@@ -143,93 +143,76 @@ pub enum Event<T = String, G = Group> {
     Finish,
 }
 
-/// An event as it stands in its line.
+/// An event that borrows its strings and keys.
 pub(crate) type Seen<'a> = Event<&'a str, &'a [u8]>;
 
 impl Event {
     /// The same event, borrowed.
     pub(crate) fn seen(&self) -> Seen<'_> {
-        self.map(String::as_str, Vec::as_slice)
-    }
-}
-
-impl Seen<'_> {
-    /// The same event, with texts of its own.
-    pub(crate) fn owned(&self) -> Event {
-        self.map(|text| (*text).to_owned(), |group| group.to_vec())
-    }
-}
-
-impl<T, G> Event<T, G> {
-    fn map<'a, U, H>(
-        &'a self,
-        text: impl Fn(&'a T) -> U + Copy,
-        bytes: impl Fn(&'a G) -> H + Copy,
-    ) -> Event<U, H> {
-        let place = |place: &'a Place<T, G>| Place {
-            sub: text(&place.sub),
-            partition: place.partition,
-            offset: place.offset,
-            group: bytes(&place.group),
-        };
-        let by = |owner: &'a Owner<T>| Owner { member: text(&owner.member), epoch: owner.epoch };
         match self {
-            Self::Send { group, seq, result } => {
-                Event::Send { group: bytes(group), seq: *seq, result: *result }
+            Self::Send { group, seq, result } => Event::Send { group, seq: *seq, result: *result },
+            Self::Stored { partition, offset, group, seq } => {
+                Event::Stored { partition: *partition, offset: *offset, group, seq: *seq }
             }
-            Self::Stored { partition, offset, group, seq } => Event::Stored {
-                partition: *partition,
-                offset: *offset,
-                group: bytes(group),
-                seq: *seq,
-            },
             Self::Own { sub, partition, owner } => {
-                Event::Own { sub: text(sub), partition: *partition, owner: by(owner) }
+                Event::Own { sub, partition: *partition, owner: owner.seen() }
             }
-            Self::Drop { sub, partition, owner, drained } => Event::Drop {
-                sub: text(sub),
-                partition: *partition,
-                owner: by(owner),
-                drained: *drained,
-            },
-            Self::Begin { place: at, attempt, owner } => {
-                Event::Begin { place: place(at), attempt: *attempt, owner: by(owner) }
+            Self::Drop { sub, partition, owner, drained } => {
+                Event::Drop { sub, partition: *partition, owner: owner.seen(), drained: *drained }
             }
-            Self::End { place: at, attempt, owner, verdict } => Event::End {
-                place: place(at),
+            Self::Begin { place, attempt, owner } => {
+                Event::Begin { place: place.seen(), attempt: *attempt, owner: owner.seen() }
+            }
+            Self::End { place, attempt, owner, verdict } => Event::End {
+                place: place.seen(),
                 attempt: *attempt,
-                owner: by(owner),
+                owner: owner.seen(),
                 verdict: *verdict,
             },
-            Self::Effect { place: at, seq, owner, result } => {
-                Event::Effect { place: place(at), seq: *seq, owner: by(owner), result: *result }
+            Self::Effect { place, seq, owner, result } => Event::Effect {
+                place: place.seen(),
+                seq: *seq,
+                owner: owner.seen(),
+                result: *result,
+            },
+            Self::Part { place, parting, why } => {
+                Event::Part { place: place.seen(), parting: *parting, why }
             }
-            Self::Part { place: at, parting, why } => {
-                Event::Part { place: place(at), parting: *parting, why: text(why) }
-            }
-            Self::Redrive { place: at } => Event::Redrive { place: place(at) },
+            Self::Redrive { place } => Event::Redrive { place: place.seen() },
             Self::Commit { sub, partition, next, done, owner, result } => Event::Commit {
-                sub: text(sub),
+                sub,
                 partition: *partition,
                 next: *next,
                 done: done.clone(),
-                owner: by(owner),
+                owner: owner.seen(),
                 result: *result,
             },
             Self::Reset { sub, partition, offset } => {
-                Event::Reset { sub: text(sub), partition: *partition, offset: *offset }
+                Event::Reset { sub, partition: *partition, offset: *offset }
             }
             Self::Route { group, partition, epoch } => {
-                Event::Route { group: bytes(group), partition: *partition, epoch: *epoch }
+                Event::Route { group, partition: *partition, epoch: *epoch }
             }
-            Self::Barrier { group, epoch } => Event::Barrier { group: bytes(group), epoch: *epoch },
-            Self::Crash { member } => Event::Crash { member: text(member) },
-            Self::Pause { member } => Event::Pause { member: text(member) },
-            Self::Resume { member } => Event::Resume { member: text(member) },
+            Self::Barrier { group, epoch } => Event::Barrier { group, epoch: *epoch },
+            Self::Crash { member } => Event::Crash { member },
+            Self::Pause { member } => Event::Pause { member },
+            Self::Resume { member } => Event::Resume { member },
             Self::Trim { partition, offset } => {
                 Event::Trim { partition: *partition, offset: *offset }
             }
             Self::Finish => Event::Finish,
         }
+    }
+}
+
+impl Place {
+    fn seen(&self) -> Place<&str, &[u8]> {
+        Place { sub: &self.sub, partition: self.partition, offset: self.offset, group: &self.group }
+    }
+}
+
+impl Owner {
+    fn seen(&self) -> Owner<&str> {
+        Owner { member: &self.member, epoch: self.epoch }
     }
 }

@@ -58,7 +58,6 @@
 mod check;
 mod event;
 pub mod explain;
-mod fast;
 mod hash;
 mod isolated;
 mod names;

@@ -5,7 +5,6 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use crate::event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};
-use crate::fast;
 use crate::isolated::Isolated;
 
 /// The reason that a history cannot be checked.
@@ -45,17 +44,6 @@ pub fn parse(line: u64, text: &str) -> Result<(i64, Event), Malformed> {
 /// # Errors
 /// When the line is not one well-formed event.
 pub fn parse_with_isolated(
-    line: u64,
-    text: &str,
-) -> Result<(i64, Event, Option<Isolated>), Malformed> {
-    match fast::read(text) {
-        Some((ticket, event)) => Ok((ticket, event.owned(), None)),
-        None => parse_slowly(line, text),
-    }
-}
-
-/// Reads any line, and says what is wrong with it.
-pub(crate) fn parse_slowly(
     line: u64,
     text: &str,
 ) -> Result<(i64, Event, Option<Isolated>), Malformed> {

@@ -18,10 +18,9 @@ use std::collections::{HashMap, HashSet};
 use self::log::{Lane, Log, Pos, Record};
 use self::subscription::{Standing, Sub};
 use crate::event::{Event, Place, Seen};
-use crate::fast;
 use crate::hash::Map;
 use crate::isolated::Isolated;
-use crate::parse::{Malformed, parse_slowly};
+use crate::parse::{Malformed, parse_with_isolated};
 use crate::report::{Anomaly, Counts, Report, shown};
 
 /// The optional rules to check.
@@ -85,14 +84,11 @@ impl Checker {
         if let Some(line) = self.blank {
             return Err(Malformed { line, column: None, why: "a blank line".into() });
         }
-        if let Some((ticket, event)) = fast::read(text) {
-            return self.next(ticket, event, None);
-        }
         if text.trim().is_empty() {
             self.blank = Some(self.line);
             return Ok(());
         }
-        let (ticket, event, isolated) = parse_slowly(self.line, text)?;
+        let (ticket, event, isolated) = parse_with_isolated(self.line, text)?;
         self.next(ticket, event.seen(), isolated)
     }
 
