@@ -1,4 +1,4 @@
-//! The driver: one life after the other meets its fate; then a calm one, and the verdict.
+//! Runs one worker after another, each with a fault, then one without faults, and checks the result.
 
 use std::fs;
 use std::io;
@@ -11,13 +11,13 @@ use indicatif::{ProgressBar, ProgressStyle};
 use procession_core::{BoxError, ErrorKind};
 use procession_file::FileLog;
 
-use crate::deck::{Deck, Fate};
-use crate::ground::Ground;
+use crate::compare::{Difference, compare};
+use crate::faults::{Fault, FaultSchedule};
+use crate::history::CombinedHistory;
 use crate::interrupt::Interrupt;
 use crate::process::{End, Process, arguments};
-use crate::proof::{Difference, compare};
-use crate::story::Story;
 use crate::verdict::{Done, Judged, Verdict};
+use crate::workdir::Workdir;
 use crate::worker::Plant;
 
 /// What a run is to be.
@@ -27,10 +27,10 @@ pub(crate) struct File {
     /// a kill in recovery were met, and up to a minute longer until every kind of failure occurred
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Of the fates of lives, their moments and their load; random unless given
+    /// Of the faults of lives, their moments and their load; random unless given
     #[arg(long)]
     seed: Option<u64>,
-    /// Where the joint history goes; into the folder unless given
+    /// Where the combined history goes; into the folder unless given
     #[arg(long)]
     out: Option<PathBuf>,
     /// An empty or new folder, which is kept; a temporary one unless given
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &File) -> Result<bool, BoxError> {
             .to_owned(),
     };
     let out = args.out.clone().unwrap_or_else(|| folder.join("history.jsonl"));
-    let (ground, mounted) = Ground::prepare(&folder, (64 + 2 * args.seconds) << 20)?;
+    let (workdir, mounted) = Workdir::prepare(&folder, (64 + 2 * args.seconds) << 20)?;
     let mut done = Done::default();
     match mounted {
         Ok(kind) => println!("disk={kind}"),
@@ -84,13 +84,13 @@ pub(crate) fn run(args: &File) -> Result<bool, BoxError> {
             done.skipped.push(why);
         }
     }
-    let story = Story::begin(&out, ground.life())?;
+    let history = CombinedHistory::begin(&out, workdir.life())?;
     let bar = ProgressBar::new(args.seconds)
         .with_style(ProgressStyle::with_template("{bar:30} {pos}/{len} s  {msg}")?);
     let random = Rng::with_seed(seed ^ 0x5eed);
     let full_disks = 0;
-    let mut driver = Driver { args, ground, story, done, full_disks, random, interrupt, bar };
-    driver.drive(Deck::new(seed))?;
+    let mut driver = Driver { args, workdir, history, done, full_disks, random, interrupt, bar };
+    driver.drive(FaultSchedule::new(seed))?;
     let verdict = driver.judge()?;
     println!("{verdict}");
     if let (Some(temporary), false) = (temporary, verdict.is_good()) {
@@ -110,8 +110,8 @@ pub(crate) fn empty(dir: &Path) -> io::Result<PathBuf> {
 
 struct Driver<'a> {
     args: &'a File,
-    ground: Ground,
-    story: Story,
+    workdir: Workdir,
+    history: CombinedHistory,
     done: Done,
     /// Times that sends were refused since the disk was full.
     full_disks: u64,
@@ -121,21 +121,21 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    fn drive(&mut self, mut deck: Deck) -> Result<(), BoxError> {
+    fn drive(&mut self, mut schedule: FaultSchedule) -> Result<(), BoxError> {
         let began = Instant::now();
         let time = Duration::from_secs(self.args.seconds);
         while began.elapsed() < time
-            || !deck.has_shown_the_least()
+            || !schedule.has_covered_required_faults()
             || began.elapsed() < time + PATIENCE && !self.has_coverage()
         {
             if self.interrupt.is_hit() || !self.done.failures.is_empty() {
                 break;
             }
-            let fate = deck.deal();
-            self.tell(began.elapsed(), fate.name());
-            self.live(fate)?;
+            let fault = schedule.draw();
+            self.tell(began.elapsed(), fault.name());
+            self.live(fault)?;
         }
-        self.ground.make_room()?;
+        self.workdir.make_room()?;
         self.tell(began.elapsed(), "calm");
         let process = self.begin(true)?;
         let end = process.ends_within(CALM_PATIENCE)?;
@@ -146,21 +146,21 @@ impl Driver<'_> {
 
     /// Whether every event that the verdict requires has occurred. This takes longer on a busy machine.
     fn has_coverage(&self) -> bool {
-        let tally = &self.story.tally;
+        let tally = &self.history.tally;
         let counts = [tally.handoffs, tally.retries, tally.panics, tally.released, tally.removed];
         // Retention removes nothing until the log has outgrown its limit by a segment or two.
         let records_min = self.args.retain_bytes.map_or(0, |bytes| bytes / 150);
         !counts.contains(&0) && tally.isolations > 0 && tally.records() >= records_min
     }
 
-    fn live(&mut self, fate: Fate) -> Result<(), BoxError> {
+    fn live(&mut self, fault: Fault) -> Result<(), BoxError> {
         let mut life = self.begin(false)?;
-        let end = match fate {
-            Fate::AtStart(time) => {
+        let end = match fault {
+            Fault::AtStart(time) => {
                 self.interrupt.wait(time);
                 life.kill()?
             }
-            Fate::InRecovery(time) => {
+            Fault::InRecovery(time) => {
                 life.heard("opening", PATIENCE, || false);
                 self.interrupt.wait(time);
                 life.kill()?
@@ -169,46 +169,46 @@ impl Driver<'_> {
                 End::Killed => End::Failed("it did not open the log in time".to_owned()),
                 end => end,
             },
-            fate => {
+            fault => {
                 // The life before may have left the disk full: opening needs no room.
-                self.ground.make_room()?;
-                self.at_work(fate, life)?
+                self.workdir.make_room()?;
+                self.at_work(fault, life)?
             }
         };
         self.end(end)
     }
 
     /// With the log open.
-    fn at_work(&mut self, fate: Fate, mut life: Process) -> Result<End, BoxError> {
-        match fate {
-            Fate::AtStart(time) | Fate::InRecovery(time) | Fate::AtWork(time) => {
+    fn at_work(&mut self, fault: Fault, mut life: Process) -> Result<End, BoxError> {
+        match fault {
+            Fault::AtStart(time) | Fault::InRecovery(time) | Fault::AtWork(time) => {
                 self.interrupt.wait(time);
             }
-            Fate::Stopped(before, time) | Fate::KilledWhileStopped(before, time) => {
+            Fault::Stopped(before, time) | Fault::KilledWhileStopped(before, time) => {
                 self.interrupt.wait(before);
                 life.stop()?;
                 self.done.stops += 1;
                 self.try_the_lock();
                 self.interrupt.wait(time);
-                if matches!(fate, Fate::Stopped(..)) {
+                if matches!(fault, Fault::Stopped(..)) {
                     life.go_on()?;
                     self.interrupt.wait(time);
                 }
             }
-            Fate::FullDisk(time) | Fate::KilledOnFullDisk(time) => {
+            Fault::FullDisk(time) | Fault::KilledOnFullDisk(time) => {
                 self.fill(&mut life)?;
-                if matches!(fate, Fate::FullDisk(_)) {
+                if matches!(fault, Fault::FullDisk(_)) {
                     self.interrupt.wait(time / 2);
-                    self.ground.make_room()?;
+                    self.workdir.make_room()?;
                 }
                 self.interrupt.wait(time);
             }
-            Fate::InOrder(time) => {
+            Fault::InOrder(time) => {
                 self.interrupt.wait(time);
                 life.ask_to_end();
                 return Ok(life.ends_within(PATIENCE)?);
             }
-            Fate::WhileEnding(time, after) => {
+            Fault::WhileEnding(time, after) => {
                 self.interrupt.wait(time);
                 life.ask_to_end();
                 self.interrupt.wait(after);
@@ -219,18 +219,18 @@ impl Driver<'_> {
 
     /// Until a send is refused.
     fn fill(&mut self, life: &mut Process) -> Result<(), BoxError> {
-        if !self.ground.can_fill() {
+        if !self.workdir.can_fill() {
             self.interrupt.wait(Duration::from_millis(500));
             return Ok(());
         }
         let mut failed = None;
-        let (ground, interrupt) = (&mut self.ground, &mut self.interrupt);
+        let (workdir, interrupt) = (&mut self.workdir, &mut self.interrupt);
         // A log that removes what is finished may find room there for ever.
         let retains = self.args.retain_bytes.is_some();
         let patience = if retains { RETAINING_PATIENCE } else { PATIENCE };
         let refused = life.heard("full", patience, || {
             // Whatever the log gives up, another file takes.
-            failed = ground.fill().err();
+            failed = workdir.fill().err();
             failed.is_some() || interrupt.is_hit()
         });
         match failed {
@@ -246,7 +246,7 @@ impl Driver<'_> {
 
     /// A process that stands still keeps its log to itself.
     fn try_the_lock(&mut self) {
-        match FileLog::open(self.ground.log()).open_blocking() {
+        match FileLog::open(self.workdir.log()).open_blocking() {
             Err(error) if error.kind() == ErrorKind::Locked => {}
             Err(error) => self.done.failures.push(format!("beside a stopped process: {error}")),
             Ok(_) => self.done.failures.push("a second writer opened the log".to_owned()),
@@ -256,8 +256,8 @@ impl Driver<'_> {
     fn begin(&mut self, calm: bool) -> Result<Process, BoxError> {
         self.done.lives += 1;
         let number = self.done.lives;
-        let history = self.story.next_life(number)?;
-        let (log, seed) = (self.ground.log(), self.random.u64(..));
+        let history = self.history.next_life(number)?;
+        let (log, seed) = (self.workdir.log(), self.random.u64(..));
         let mut rest = Vec::new();
         if calm {
             rest.push("--calm".to_owned());
@@ -274,13 +274,13 @@ impl Driver<'_> {
         if let End::Failed(why) = end {
             self.done.failures.push(format!("life {}: {why}", self.done.lives));
         }
-        Ok(self.story.take_life(killed)?)
+        Ok(self.history.take_life(killed)?)
     }
 
     fn judge(self) -> Result<Verdict, BoxError> {
-        let Self { args, ground, story, mut done, full_disks, .. } = self;
-        let (report, tally) = story.finish()?;
-        let difference = compare(&ground.log(), &tally.stored, args.retain_bytes.is_some())
+        let Self { args, workdir, history, mut done, full_disks, .. } = self;
+        let (report, tally) = history.finish()?;
+        let difference = compare(&workdir.log(), &tally.stored, args.retain_bytes.is_some())
             .unwrap_or_else(|error| {
                 done.failures.push(format!("read the log in the end: {error}"));
                 Difference::default()
@@ -297,7 +297,7 @@ impl Driver<'_> {
     }
 
     fn tell(&self, at: Duration, what: &str) {
-        let (life, records) = (self.done.lives + 1, self.story.tally.records());
+        let (life, records) = (self.done.lives + 1, self.history.tally.records());
         let line = format!("life {life}: {what} · {records} records · {} kills", self.done.kills);
         self.bar.set_position(at.as_secs());
         if self.args.verbose {

@@ -1,46 +1,42 @@
-//! Chaos: real processes on one real log, killed with -9, stopped and continued, on a disk that fills
-//! up; the joint history of all their lives is judged in the end.
+//! Runs real processes on one log, kills and freezes them and fills their disk, then checks their combined history.
 //!
-//! A driver starts a worker (this program again), in which producers send and the members of four
-//! subscriptions come and go: handlers, a stream, batches, blocking functions, with failures, panics
-//! and slow turns, over a few hot groups and many cold ones. Each life meets a fate that the seed
-//! deals. After the last one a calm life handles what is left, and then every promise is checked:
-//! the order of all turns and effects by `procession-ordercheck`, and what receipts and readers were
-//! told by what the log holds.
+//! A driver starts this program again as a worker, in which producers send and the members of four subscriptions
+//! join and leave. Each worker process is called a life, and the seed selects its fault. A last worker without faults
+//! handles the remaining records. Then `procession-ordercheck` checks the order of all turns and effects, and the
+//! receipts and reads are compared with the contents of the log.
 //!
-//! What it does not show: a killed process leaves the page cache behind, so nothing here depends on a
-//! sync. Power loss is a matter for the simulation.
+//! The page cache survives a kill, so nothing here depends on a sync. The simulation covers power loss.
 
 #[cfg(unix)]
 mod barriers;
 #[cfg(unix)]
 mod clock;
 #[cfg(unix)]
-mod deck;
+mod compare;
 #[cfg(unix)]
 mod driver;
 #[cfg(unix)]
-mod ground;
+mod faults;
+#[cfg(unix)]
+mod history;
 #[cfg(unix)]
 mod interrupt;
-#[cfg(unix)]
-mod joint;
 #[cfg(all(unix, feature = "kafka"))]
 mod kafka;
 #[cfg(unix)]
-mod process;
+mod merge;
 #[cfg(unix)]
-mod proof;
+mod process;
 #[cfg(unix)]
 mod shared;
 #[cfg(unix)]
 mod sink;
 #[cfg(unix)]
-mod story;
-#[cfg(unix)]
 mod tally;
 #[cfg(unix)]
 mod verdict;
+#[cfg(unix)]
+mod workdir;
 #[cfg(unix)]
 mod worker;
 
@@ -117,7 +113,7 @@ fn main() -> ExitCode {
             let mut all: Vec<_> = std::env::args_os().skip(1).collect();
             all.push("--alone".into());
             // Without a namespace of its own, what it mounts is unmounted by hand.
-            ground::go_on_alone(all.into_iter())
+            workdir::exec_in_mount_namespace(all.into_iter())
                 .map_err(Into::into)
                 .and_then(|()| driver::run(&args))
         }

@@ -13,42 +13,42 @@ use async_trait::async_trait;
 use procession_core::{Epoch, Error, Fence, Key};
 use procession_ordercheck::{Applied, Event, Owner, Place, Recorder, parse};
 
-use crate::joint::member_name;
+use crate::merge::member_name;
 use crate::worker::{Sink, fail};
 
 /// The highest epochs, by subscription and partition.
 type Fences = HashMap<(String, i64), i64>;
 
 /// Takes effects from now on, and writes them down in the order in which they take place.
-pub(crate) fn serve(story: &Recorder) -> io::Result<SocketAddr> {
+pub(crate) fn serve(history: &Recorder) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
-    let (fences, story) = (Arc::new(Mutex::new(Fences::new())), story.clone());
+    let (fences, history) = (Arc::new(Mutex::new(Fences::new())), history.clone());
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            let (fences, story) = (Arc::clone(&fences), story.clone());
+            let (fences, history) = (Arc::clone(&fences), history.clone());
             // It ends with its client.
-            thread::spawn(move || attend(&client, &fences, &story));
+            thread::spawn(move || attend(&client, &fences, &history));
         }
     });
     Ok(address)
 }
 
-fn attend(client: &TcpStream, fences: &Mutex<Fences>, story: &Recorder) -> io::Result<()> {
+fn attend(client: &TcpStream, fences: &Mutex<Fences>, history: &Recorder) -> io::Result<()> {
     client.set_nodelay(true)?;
     for line in BufReader::new(client).lines() {
         // What a killed client leaves behind may be half a line.
         let Ok((_, event)) = parse(0, &line?) else { return Ok(()) };
         let highest = {
             let mut fences = fences.lock().unwrap_or_else(PoisonError::into_inner);
-            judge(&mut fences, event, story)
+            judge(&mut fences, event, history)
         };
         writeln!(&*client, "{highest}")?;
     }
     Ok(())
 }
 
-fn judge(fences: &mut Fences, event: Event, story: &Recorder) -> i64 {
+fn judge(fences: &mut Fences, event: Event, history: &Recorder) -> i64 {
     match event {
         Event::Own { sub, partition, owner } => {
             let highest = fences.entry((sub, partition)).or_default();
@@ -59,7 +59,7 @@ fn judge(fences: &mut Fences, event: Event, story: &Recorder) -> i64 {
             let highest = fences.get(&(place.sub.clone(), place.partition)).copied().unwrap_or(0);
             let fenced = owner.epoch < highest;
             let result = if fenced { Applied::Fenced } else { Applied::Applied };
-            story.write(&Event::Effect { place, seq, owner, result });
+            history.write(&Event::Effect { place, seq, owner, result });
             highest
         }
         _ => 0,

@@ -1,12 +1,12 @@
-//! What a story comes to in numbers, and what it says the log must hold.
+//! What a history comes to in numbers, and what it says the log must hold.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use procession_ordercheck::{Applied, Committed, Event, Isolated, Parting, Place, Verdict};
 
-use crate::proof::Held;
+use crate::compare::Held;
 
-/// Counts of a story. Memory: about 100 bytes a record, and 2 bytes for each subscription of it.
+/// Counts of a history. Memory: about 100 bytes a record, and 2 bytes for each subscription of it.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     /// What each partition must hold.
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_that_holds_two_records_in_one_story_is_a_contradiction() {
+    fn an_offset_that_holds_two_records_in_one_history_is_a_contradiction() {
         let stored = r#""e":"stored","o":0,"g":"x","seq":0"#;
         let other = r#""e":"stored","o":0,"g":"x","seq":1"#;
         let same = tally(&[stored, stored]);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use procession_ordercheck::Report;
 
-use crate::proof::Difference;
+use crate::compare::Difference;
 use crate::tally::Tally;
 
 /// What the driver has done to its lives.

@@ -12,15 +12,15 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A folder with data, log and output, and the example's program.
-struct Stage {
+struct Fixture {
     folder: TempDir,
 }
 
-impl Stage {
+impl Fixture {
     fn new(data: &str) -> Self {
-        let stage = Self { folder: tempfile::tempdir().unwrap() };
-        stage.data(data);
-        stage
+        let fixture = Self { folder: tempfile::tempdir().unwrap() };
+        fixture.data(data);
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -110,76 +110,76 @@ fn rows(count: usize, cases: usize) -> String {
 
 #[test]
 fn a_second_run_appends_nothing_twice_and_goes_on() {
-    let stage = Stage::new(&rows(300, 20));
-    stage.run(&["--work-ms", "0"]).holds(300);
-    let before = stage.out();
-    let again = stage.run(&["--work-ms", "0"]);
+    let fixture = Fixture::new(&rows(300, 20));
+    fixture.run(&["--work-ms", "0"]).holds(300);
+    let before = fixture.out();
+    let again = fixture.run(&["--work-ms", "0"]);
     assert!(again.holds(300).contains("speedup=0.00 ideal_speedup=0.00"));
-    assert_eq!(stage.out(), before);
-    stage.data(&rows(500, 20));
-    stage.run(&["--work-ms", "0"]).holds(500);
-    assert_eq!(stage.out().lines().count(), 500);
+    assert_eq!(fixture.out(), before);
+    fixture.data(&rows(500, 20));
+    fixture.run(&["--work-ms", "0"]).holds(500);
+    assert_eq!(fixture.out().lines().count(), 500);
 }
 
 #[test]
 fn every_runtime_runs_with_the_plain_command() {
     for runtime in ["none", "tokio", "smol"] {
-        let stage = Stage::new(&rows(200, 10));
-        stage.run(&["--work-ms", "1", "--runtime", runtime]).holds(200);
+        let fixture = Fixture::new(&rows(200, 10));
+        fixture.run(&["--work-ms", "1", "--runtime", runtime]).holds(200);
     }
 }
 
 #[test]
 fn a_missing_or_unreadable_csv_is_named() {
-    let stage = Stage::new(HEADER);
-    fs::remove_file(stage.path("data.csv")).unwrap();
-    stage.run(&[]).refuses(&["data.csv", "No such file"]);
-    fs::create_dir(stage.path("data.csv")).unwrap();
-    stage.run(&[]).refuses(&["data.csv", "directory"]);
+    let fixture = Fixture::new(HEADER);
+    fs::remove_file(fixture.path("data.csv")).unwrap();
+    fixture.run(&[]).refuses(&["data.csv", "No such file"]);
+    fs::create_dir(fixture.path("data.csv")).unwrap();
+    fixture.run(&[]).refuses(&["data.csv", "directory"]);
 }
 
 #[test]
 fn a_missing_column_is_named_with_what_there_is() {
-    let stage = Stage::new("case,activity,when\n");
-    stage.run(&[]).refuses(&["line 1", "no column \"resource\"", "case,activity,when"]);
-    stage.data(&rows(3, 1));
-    stage.run(&["--key", "permit"]).refuses(&["no column \"permit\""]);
+    let fixture = Fixture::new("case,activity,when\n");
+    fixture.run(&[]).refuses(&["line 1", "no column \"resource\"", "case,activity,when"]);
+    fixture.data(&rows(3, 1));
+    fixture.run(&["--key", "permit"]).refuses(&["no column \"permit\""]);
 }
 
 #[test]
 fn a_malformed_line_is_named_what_came_before_stays_and_a_corrected_rerun_goes_on() {
     let good = rows(50, 5);
-    let stage = Stage::new(&format!("{good}case-1,only two\n"));
-    stage.run(&["--work-ms", "0"]).refuses(&["line 52", "50 rows appended before it"]);
-    stage.data(&rows(60, 5));
-    stage.run(&["--work-ms", "0"]).holds(60);
-    assert_eq!(stage.out().lines().count(), 60);
+    let fixture = Fixture::new(&format!("{good}case-1,only two\n"));
+    fixture.run(&["--work-ms", "0"]).refuses(&["line 52", "50 rows appended before it"]);
+    fixture.data(&rows(60, 5));
+    fixture.run(&["--work-ms", "0"]).holds(60);
+    assert_eq!(fixture.out().lines().count(), 60);
 }
 
 #[test]
 fn invalid_text_is_a_malformed_line() {
-    let stage = Stage::new("");
+    let fixture = Fixture::new("");
     let mut bytes = rows(2, 1).into_bytes();
     bytes.extend(b"case-1,\xff,r,t\n");
-    fs::write(stage.path("data.csv"), bytes).unwrap();
-    stage.run(&[]).refuses(&["line 4", "UTF-8"]);
+    fs::write(fixture.path("data.csv"), bytes).unwrap();
+    fixture.run(&[]).refuses(&["line 4", "UTF-8"]);
 }
 
 #[test]
 fn a_spreadsheet_export_gives_the_result_of_the_clean_file() {
     let clean = rows(20, 3);
-    let stage = Stage::new(&clean);
-    stage.run(&["--work-ms", "0"]).holds(20);
+    let fixture = Fixture::new(&clean);
+    fixture.run(&["--work-ms", "0"]).holds(20);
     let export = clean.replace(HEADER, &HEADER.to_uppercase()).replace(',', ";");
-    stage.data(&format!("\u{feff}Permits;;;\n;;;\n{export}  \n;;;\n").replace('\n', "\r\n"));
+    fixture.data(&format!("\u{feff}Permits;;;\n;;;\n{export}  \n;;;\n").replace('\n', "\r\n"));
     // Other rows would be refused, because the log holds those of the clean file.
-    stage.run(&["--work-ms", "0"]).holds(20);
+    fixture.run(&["--work-ms", "0"]).holds(20);
 }
 
 #[test]
 fn an_empty_file_with_a_header_is_no_work() {
-    let stage = Stage::new(HEADER);
-    stage.run(&[]).holds(0);
+    let fixture = Fixture::new(HEADER);
+    fixture.run(&[]).holds(0);
 }
 
 #[test]
@@ -187,75 +187,75 @@ fn empty_keys_quotes_and_line_breaks_are_values_like_any_other() {
     let text = format!(
         "{HEADER},first,r,t\n,\"sec,ond\",r,t\n\"a\"\"b\",\"two\nlines\",r,t\n,third,r,t\n"
     );
-    let stage = Stage::new(&text);
-    stage.run(&["--work-ms", "0"]).holds(4);
-    stage.run(&["--work-ms", "0"]).holds(4);
+    let fixture = Fixture::new(&text);
+    fixture.run(&["--work-ms", "0"]).holds(4);
+    fixture.run(&["--work-ms", "0"]).holds(4);
 }
 
 #[test]
 fn a_doubtful_line_is_noted() {
-    let stage = Stage::new(&(rows(3, 1) + "# checked,by,Ann,3 May\n"));
-    let complaint = stage.run(&["--work-ms", "0"]).complaint();
+    let fixture = Fixture::new(&(rows(3, 1) + "# checked,by,Ann,3 May\n"));
+    let complaint = fixture.run(&["--work-ms", "0"]).complaint();
     assert!(complaint.contains("line 5") && complaint.contains("a comment"), "{complaint}");
 }
 
 #[test]
 fn another_column_may_be_the_group() {
-    let stage = Stage::new(&rows(100, 10));
-    let line = stage.run(&["--work-ms", "0", "--key", "resource"]).holds(100);
+    let fixture = Fixture::new(&rows(100, 10));
+    let line = fixture.run(&["--work-ms", "0", "--key", "resource"]).holds(100);
     assert!(line.contains("groups=1 "), "{line}");
 }
 
 #[test]
 fn a_log_of_other_data_is_refused() {
-    let stage = Stage::new(&rows(20, 2));
-    stage.run(&["--work-ms", "0"]).holds(20);
-    stage.data(&rows(20, 3));
-    stage.run(&["--work-ms", "0"]).refuses(&["filled from another file"]);
+    let fixture = Fixture::new(&rows(20, 2));
+    fixture.run(&["--work-ms", "0"]).holds(20);
+    fixture.data(&rows(20, 3));
+    fixture.run(&["--work-ms", "0"]).refuses(&["filled from another file"]);
 }
 
 #[test]
 fn a_torn_last_line_of_the_output_is_cut_at_start() {
-    let stage = Stage::new(&rows(30, 3));
-    stage.run(&["--work-ms", "0"]).holds(30);
-    let whole = stage.out();
-    fs::write(stage.path("out.csv"), format!("{whole}case-0,1,st")).unwrap();
-    stage.run(&["--work-ms", "0"]).holds(30);
-    assert_eq!(stage.out(), whole);
+    let fixture = Fixture::new(&rows(30, 3));
+    fixture.run(&["--work-ms", "0"]).holds(30);
+    let whole = fixture.out();
+    fs::write(fixture.path("out.csv"), format!("{whole}case-0,1,st")).unwrap();
+    fixture.run(&["--work-ms", "0"]).holds(30);
+    assert_eq!(fixture.out(), whole);
 }
 
 #[test]
 fn an_output_that_lost_a_line_is_found_out() {
-    let stage = Stage::new(&rows(30, 3));
-    stage.run(&["--work-ms", "0"]).holds(30);
-    let out = stage.out();
+    let fixture = Fixture::new(&rows(30, 3));
+    fixture.run(&["--work-ms", "0"]).holds(30);
+    let out = fixture.out();
     let without_last: String = out.lines().take(29).map(|line| format!("{line}\n")).collect();
-    fs::write(stage.path("out.csv"), without_last).unwrap();
-    let run = stage.run(&["--work-ms", "0"]);
+    fs::write(fixture.path("out.csv"), without_last).unwrap();
+    let run = fixture.run(&["--work-ms", "0"]);
     assert_eq!(run.code(), Some(1));
     assert!(run.last_line().contains(" lost=1 "), "{}", run.last_line());
 }
 
 #[test]
 fn an_output_out_of_order_is_found_out() {
-    let stage = Stage::new(&rows(4, 1));
-    stage.run(&["--work-ms", "0"]).holds(4);
-    let out = stage.out();
+    let fixture = Fixture::new(&rows(4, 1));
+    fixture.run(&["--work-ms", "0"]).holds(4);
+    let out = fixture.out();
     let mut lines: Vec<_> = out.lines().collect();
     lines.swap(1, 2);
-    fs::write(stage.path("out.csv"), format!("{}\n", lines.join("\n"))).unwrap();
-    let run = stage.run(&["--work-ms", "0"]);
+    fs::write(fixture.path("out.csv"), format!("{}\n", lines.join("\n"))).unwrap();
+    let run = fixture.run(&["--work-ms", "0"]);
     assert_eq!(run.code(), Some(1));
     assert!(run.last_line().contains(" reordered=1 "), "{}", run.last_line());
 }
 
 #[test]
 fn partitions_zero_and_a_changed_count_are_refused() {
-    let stage = Stage::new(&rows(5, 2));
-    stage.run(&["--partitions", "0"]).refuses(&["partitions"]);
-    stage.run(&["--partitions", "3", "--work-ms", "0"]).holds(5);
-    stage.run(&["--partitions", "4"]).refuses(&["3", "4"]);
-    stage.run(&["--work-ms", "0"]).holds(5);
+    let fixture = Fixture::new(&rows(5, 2));
+    fixture.run(&["--partitions", "0"]).refuses(&["partitions"]);
+    fixture.run(&["--partitions", "3", "--work-ms", "0"]).holds(5);
+    fixture.run(&["--partitions", "4"]).refuses(&["3", "4"]);
+    fixture.run(&["--work-ms", "0"]).holds(5);
 }
 
 /// Goal: wherever the process is killed, in the middle of appending too, the next runs complete the
@@ -270,12 +270,12 @@ fn killed_at_random_points_it_loses_and_reorders_nothing() {
     println!("PROCESSION_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let count = 400 * kills as usize;
-    let stage = Stage::new(&rows(count, 97));
+    let fixture = Fixture::new(&rows(count, 97));
     let args = ["--work-ms", "5", "--concurrency", "8", "--commit-ms", "10", "--partitions", "4"];
     let mut killed = 0;
     for kill in 0..kills {
         let mut child =
-            stage.command(&args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            fixture.command(&args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let mut says = BufReader::new(child.stderr.take().unwrap()).lines();
         // Every other one dies once it has committed something, however slow the machine is.
         let committed = kill % 2 == 1
@@ -288,7 +288,7 @@ fn killed_at_random_points_it_loses_and_reorders_nothing() {
         child.kill().unwrap();
         child.wait().unwrap();
     }
-    let line = stage.run(&["--work-ms", "0"]).holds(count);
+    let line = fixture.run(&["--work-ms", "0"]).holds(count);
     println!("kills={killed} {line}");
     assert!(killed > 0, "no run lived long enough to be killed");
 }

@@ -17,7 +17,7 @@ use crate::plan::PolicyPlan;
 use crate::producer::send_all;
 use crate::reads::UnreliableReads;
 use crate::scheduler::{Life, SimRuntime};
-use crate::store::Troubled;
+use crate::store::FaultyStore;
 use crate::work::{Stage, Work};
 use crate::world::World;
 
@@ -208,7 +208,7 @@ impl Node {
         let mut builder = self
             .subscribe(world, subscription(subscribed))
             .on_warning(move |warning| warned.warned(warning))
-            .store(Troubled { inner: self.log.store(), world: Arc::clone(world) })
+            .store(FaultyStore { inner: self.log.store(), world: Arc::clone(world) })
             .runtime(runtime)
             .seed(world.plan.seed.wrapping_add(u64::from(life.0)))
             .concurrency(plan.concurrency)

@@ -11,12 +11,12 @@ use procession_core::{
 use crate::world::World;
 
 /// The log's own store, behind a line that drops questions and answers.
-pub(crate) struct Troubled<S> {
+pub(crate) struct FaultyStore<S> {
     pub(crate) inner: S,
     pub(crate) world: Arc<World>,
 }
 
-impl<S: Sync> Troubled<S> {
+impl<S: Sync> FaultyStore<S> {
     /// What goes wrong with this question, if anything.
     fn trouble(&self) -> Option<u8> {
         self.world.has_trouble().then(|| self.world.random().u8(..4))
@@ -47,7 +47,7 @@ fn drop_cursors(progress: &mut Progress, all_marks: bool) {
 }
 
 #[async_trait]
-impl<S: OffsetStore> OffsetStore for Troubled<S> {
+impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
     async fn claim(
         &self,
         key: &Key,

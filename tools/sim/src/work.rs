@@ -94,7 +94,7 @@ pub(crate) struct Mixed;
 
 /// What a turn does before its effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mood {
+enum Behaviour {
     Quick,
     Slow(u64),
     Blocks(u64),
@@ -104,8 +104,8 @@ enum Mood {
     Permanent,
 }
 
-impl Mood {
-    /// The mood of a lagging group, unless it behaves like the others in this turn.
+impl Behaviour {
+    /// The behaviour of a lagging group, unless it behaves like the others in this turn.
     fn of_lagging(turn: &Turn, world: &World) -> Option<Self> {
         let name = std::str::from_utf8(turn.group()?.as_ref()).ok()?;
         let lag = world.plan.lag.groups.get(name.strip_prefix('g')?.parse::<usize>().ok()?)?;
@@ -159,38 +159,38 @@ async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure>
     if world.plan.lag.stuck_from_ms.is_some_and(is_stuck) && Stuck::is_group(turn.group()) {
         world.stuck.wait().await;
     }
-    let mood = if world.is_calm() {
-        Mood::Quick
+    let behaviour = if world.is_calm() {
+        Behaviour::Quick
     } else if world.has_outage() {
         // The breaker must detect an outage from plain transient failures too.
-        if world.plan.seed & 16 == 0 { Mood::Unavailable } else { Mood::Fails }
-    } else if let Some(mood) = Mood::of_lagging(turn, world) {
-        mood
+        if world.plan.seed & 16 == 0 { Behaviour::Unavailable } else { Behaviour::Fails }
+    } else if let Some(behaviour) = Behaviour::of_lagging(turn, world) {
+        behaviour
     } else {
-        Mood::draw(&world.plan.handler, &mut world.random())
+        Behaviour::draw(&world.plan.handler, &mut world.random())
     };
-    match mood {
-        Mood::Quick => {
+    match behaviour {
+        Behaviour::Quick => {
             if world.random().bool() {
                 stage.step().await;
             }
         }
-        Mood::Slow(ms) => stage.sleep(Duration::from_millis(ms)).await,
-        Mood::Blocks(ms) => {
+        Behaviour::Slow(ms) => stage.sleep(Duration::from_millis(ms)).await,
+        Behaviour::Blocks(ms) => {
             world.counters.count(|c| c.blocks += 1);
             world.clock.pass(Duration::from_millis(ms));
         }
-        Mood::Fails => {
+        Behaviour::Fails => {
             stage.step().await;
             return Err(Failure::transient("simulated: it may pass"));
         }
-        Mood::Unavailable => return Err(Failure::unavailable("simulated outage")),
-        Mood::Panics => {
+        Behaviour::Unavailable => return Err(Failure::unavailable("simulated outage")),
+        Behaviour::Panics => {
             world.counters.count(|c| c.panics += 1);
             // As a panic, but without the hook, which would print it.
             resume_unwind(Box::new("simulated"));
         }
-        Mood::Permanent => return Err(Failure::permanent("simulated: never")),
+        Behaviour::Permanent => return Err(Failure::permanent("simulated: never")),
     }
     match world.sink.effect(&stage.member, &stage.subscription, turn, at) {
         Applied::Applied => {}

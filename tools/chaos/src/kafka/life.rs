@@ -13,12 +13,12 @@ use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry, Warn
 use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_ordercheck::{Event, Recorder};
 
-use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of, overflow_of};
+use super::workload::{HEARTBEAT, Participant, Role, SESSION, Topic, letters_of, overflow_of};
 use crate::clock;
-use crate::joint::member_name;
+use crate::merge::member_name;
 use crate::sink::Client;
 use crate::worker::{
-    Ending, Hands, Kind, LAGGING, PolicyPlan, fail, get_ready, run, say, without_order,
+    Ending, Handler, Kind, LAGGING, PolicyPlan, fail, get_ready, run, say, without_order,
 };
 
 /// Bugs that a run is to find, each in the subscription "handlers".
@@ -42,7 +42,7 @@ pub(crate) struct Life {
     run: String,
     /// What it is.
     #[arg(long)]
-    player: String,
+    participant: String,
     #[arg(long)]
     sink: SocketAddr,
     #[arg(long)]
@@ -66,10 +66,10 @@ pub(crate) fn live(life: &Life) -> Result<(), BoxError> {
     let ending = get_ready()?;
     let recorder = Recorder::append_to(&life.history)?.unbuffered().by_clock(clock::now);
     say("opening");
-    match Player::named(&life.player) {
-        Some(Player::Member(role)) => consume(life, role, &recorder, &ending)?,
-        Some(Player::Producer(topic)) => produce(life, topic, &recorder, &ending),
-        None => fail(format_args!("nobody is called \"{}\"", life.player)),
+    match Participant::named(&life.participant) {
+        Some(Participant::Member(role)) => consume(life, role, &recorder, &ending)?,
+        Some(Participant::Producer(topic)) => produce(life, topic, &recorder, &ending),
+        None => fail(format_args!("nobody is called \"{}\"", life.participant)),
     }
     recorder.flush()?;
     say("ended");
@@ -93,7 +93,7 @@ fn consume(
     let sink = Client::connect(life.sink, life.number)?;
     // One member in four is quick, so that the group also catches up and rejoins.
     let lags = role.isolates() && !life.calm && random.u8(..4) > 0;
-    let hands = Hands {
+    let handler = Handler {
         sink: Arc::new(sink.clone()),
         subscription: subscription.clone(),
         random: Mutex::new(random.fork()),
@@ -136,7 +136,7 @@ fn consume(
         (_, Kind::Handlers) => policy.set(builder.park_when_full(letters.clone()), letters),
         _ => policy.set(builder, letters),
     };
-    let (handle, run) = run(role.kind, builder, Arc::new(hands))?;
+    let (handle, run) = run(role.kind, builder, Arc::new(handler))?;
     say("open");
     let asked = Arc::clone(ending);
     thread::spawn(move || {

@@ -2,18 +2,18 @@
 //! away and comes back.
 //!
 //! ```text
-//!  stage.rs      seats, on which one life follows the other, and meets its fate
-//!  operator.rs   what is done to the broker and to topics meanwhile
-//!  life.rs       a life: one member, or one producer
+//!  supervisor.rs  starts the processes and injects their faults
+//!  operator.rs    what is done to the broker and to topics meanwhile
+//!  life.rs        one process: a member or a producer
 //! ```
 
 mod broker;
-mod cast;
 pub(crate) mod exactly_once;
-mod fate;
+mod faults;
 mod life;
 mod operator;
-mod stage;
+mod supervisor;
+mod workload;
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -28,16 +28,18 @@ use indicatif::{ProgressBar, ProgressStyle};
 use procession_core::{BoxError, Letters};
 
 use self::broker::{Broker, Reached};
-use self::cast::{PARTITIONS_OF_LETTERS, Player, ROLES, Role, Topic, letters_of, overflow_of};
 pub(crate) use self::life::{Life, live};
 use self::life::{Plant, options};
 use self::operator::Operator;
-use self::stage::Stage;
+use self::supervisor::Supervisor;
+use self::workload::{
+    PARTITIONS_OF_LETTERS, Participant, ROLES, Role, Topic, letters_of, overflow_of,
+};
+use crate::compare::{Difference, Held, hold};
 use crate::driver::empty;
+use crate::history::CombinedHistory;
 use crate::interrupt::Interrupt;
-use crate::joint::{self, Seen};
-use crate::proof::{Difference, Held, hold};
-use crate::story::Story;
+use crate::merge::{self, Seen};
 use crate::verdict::{Judged, Verdict};
 use crate::worker::order_back;
 
@@ -47,10 +49,10 @@ pub(crate) struct Kafka {
     /// How long, in seconds, until the calm at the end; longer until a kill and some stops were met
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Of the fates of lives, their moments and their load; random unless given
+    /// Of the faults of lives, their moments and their load; random unless given
     #[arg(long)]
     seed: Option<u64>,
-    /// Where the joint history goes; into the folder unless given
+    /// Where the combined history goes; into the folder unless given
     #[arg(long)]
     out: Option<PathBuf>,
     /// An empty or new folder, which is kept; a temporary one unless given
@@ -89,7 +91,7 @@ pub(crate) fn run(args: &Kafka) -> Result<bool, BoxError> {
             .path()
             .to_owned(),
     };
-    let verdict = Run::begin(args, folder, addresses, seed)?.play(interrupt)?;
+    let verdict = Run::begin(args, folder, addresses, seed)?.run(interrupt)?;
     println!("{verdict}");
     if let (Some(temporary), false) = (temporary, verdict.is_good()) {
         eprintln!("kept for a look: {}", temporary.keep().display());
@@ -119,7 +121,7 @@ struct Run<'a> {
     broker: Broker,
     /// What failed for good.
     letters: Letters,
-    stage: Stage,
+    supervisor: Supervisor,
 }
 
 impl<'a> Run<'a> {
@@ -138,42 +140,44 @@ impl<'a> Run<'a> {
         broker.create(&letters_of(&name), PARTITIONS_OF_LETTERS, &[])?;
         broker.create(&overflow_of(&name), 1, &[])?;
         let letters = options(&broker.addresses, &letters_of(&name)).connect_blocking()?;
-        let mut stage = Stage::new(folder, seed)?;
-        stage.arguments = vec![format!("--brokers={}", broker.addresses), format!("--run={name}")];
-        (stage.plant, stage.verbose) = (args.plant, args.verbose);
-        Ok(Self { args, name, broker, letters: Letters::new(letters), stage })
+        let mut supervisor = Supervisor::new(folder, seed)?;
+        supervisor.arguments =
+            vec![format!("--brokers={}", broker.addresses), format!("--run={name}")];
+        (supervisor.plant, supervisor.verbose) = (args.plant, args.verbose);
+        Ok(Self { args, name, broker, letters: Letters::new(letters), supervisor })
     }
 
-    fn play(self, mut interrupt: Interrupt) -> Result<Verdict, BoxError> {
-        let mut operator = Operator::new(&self.broker, &self.name, &self.stage);
+    fn run(self, mut interrupt: Interrupt) -> Result<Verdict, BoxError> {
+        let mut operator = Operator::new(&self.broker, &self.name, &self.supervisor);
         let bar = ProgressBar::new(self.args.seconds)
             .with_style(ProgressStyle::with_template("{bar:30} {pos}/{len} s  {msg}")?);
         thread::scope(|scope| {
-            let stage = &self.stage;
-            for (seat, player) in Player::all().enumerate() {
-                scope.spawn(move || stage.play(player, seat as u64));
+            let supervisor = &self.supervisor;
+            for (seat, participant) in Participant::all().enumerate() {
+                scope.spawn(move || supervisor.run(participant, seat as u64));
             }
             scope.spawn(|| operator.work());
             scope.spawn(|| {
-                let wait = |time| stage.over.wait(time);
-                if let Err(error) = order_back(&self.letters, stage.seed, wait) {
-                    stage.fail(format!("an order: {error:?}"));
+                let wait = |time| supervisor.over.wait(time);
+                if let Err(error) = order_back(&self.letters, supervisor.seed, wait) {
+                    supervisor.fail(format!("an order: {error:?}"));
                 }
             });
             let began = Instant::now();
             let most = Duration::from_secs(self.args.seconds);
-            while !stage.over.is_asked()
+            while !supervisor.over.is_asked()
                 && (began.elapsed() < most
-                    || !stage.has_shown_the_least() && began.elapsed() < most + LEAST_WITHIN)
+                    || !supervisor.has_covered_required_faults()
+                        && began.elapsed() < most + LEAST_WITHIN)
             {
                 if interrupt.wait(Duration::from_millis(200)) {
                     break;
                 }
                 bar.set_position(began.elapsed().as_secs());
-                let done = stage.done();
+                let done = supervisor.done();
                 bar.set_message(format!("{} lives, {} kills", done.lives, done.kills));
             }
-            stage.over.ask();
+            supervisor.over.ask();
         });
         bar.finish_and_clear();
         if self.args.plant == Some(Plant::Lost) {
@@ -189,7 +193,7 @@ impl<'a> Run<'a> {
     /// back to handlers that are mended.
     fn calm(&self) -> Result<(), BoxError> {
         let until = Instant::now() + CALM_PATIENCE;
-        self.stage.calm.store(true, Ordering::Relaxed);
+        self.supervisor.calm.store(true, Ordering::Relaxed);
         block_on(self.letters.redrive_all())?;
         thread::scope(|scope| {
             let drains = ROLES.iter().map(|role| scope.spawn(move || self.drain(role, until)));
@@ -204,7 +208,7 @@ impl<'a> Run<'a> {
         let (group, topic) = (role.group(&self.name), role.topic.of(&self.name));
         let has_lag = |reached: &[Reached]| reached.iter().any(|reached| reached.lag() > 0);
         loop {
-            let mut life = self.stage.begin(Player::Member(role))?;
+            let mut life = self.supervisor.begin(Participant::Member(role))?;
             let (reached, settled) = loop {
                 let reached = self.broker.reached(&group, &topic)?;
                 let settled = !has_lag(&reached) && !self.bring_back(&group)?;
@@ -213,12 +217,12 @@ impl<'a> Run<'a> {
                 }
                 thread::sleep(Duration::from_millis(200));
             };
-            self.stage.see_out(life)?;
+            self.supervisor.shut_down(life)?;
             if settled {
                 return Ok(());
             }
             if Instant::now() > until {
-                self.stage.fail(format!("\"{}\" did not drain: {reached:?}", role.name));
+                self.supervisor.fail(format!("\"{}\" did not drain: {reached:?}", role.name));
                 return Ok(());
             }
             // It has ended, whatever that was: the next one goes on.
@@ -244,7 +248,7 @@ impl<'a> Run<'a> {
         for topic in Topic::ALL {
             judged.push(self.judge_topic(topic, &mut seen)?);
         }
-        let mut done = std::mem::take(&mut *self.stage.done());
+        let mut done = std::mem::take(&mut *self.supervisor.done());
         done.late_commits = Some(seen.late_commits);
         done.faults = faults;
         done.faults.extend([
@@ -277,13 +281,13 @@ impl<'a> Run<'a> {
             _ => Vec::new(),
         };
         let out = self.args.out.clone();
-        let out = out.unwrap_or_else(|| self.stage.folder.join("history.jsonl"));
-        let mut story = Story::of_topic(&match topic {
+        let out = out.unwrap_or_else(|| self.supervisor.folder.join("history.jsonl"));
+        let mut history = CombinedHistory::of_topic(&match topic {
             Topic::Plain => out,
             _ => out.with_extension(format!("{}.jsonl", topic.name())),
         })?;
-        joint::join(self.stage.scene(topic).end()?, &compacted, &mut story, seen)?;
-        let (report, tally) = story.finish()?;
+        merge::join(self.supervisor.history(topic).end()?, &compacted, &mut history, seen)?;
+        let (report, tally) = history.finish()?;
         let (mut difference, nothing) = (Difference::default(), Held::new());
         let retains = topic != Topic::Plain;
         for (index, (start, held)) in held.iter().enumerate() {

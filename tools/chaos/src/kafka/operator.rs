@@ -9,14 +9,14 @@ use procession_core::BoxError;
 use procession_ordercheck::Event;
 
 use super::broker::{Broker, operate};
-use super::cast::{ROLES, Topic};
-use super::stage::Stage;
+use super::supervisor::Supervisor;
+use super::workload::{ROLES, Topic};
 
 /// Does one thing after the other.
 pub(super) struct Operator<'a> {
     broker: &'a Broker,
     run: &'a str,
-    stage: &'a Stage,
+    supervisor: &'a Supervisor,
     random: Rng,
     partitions: usize,
     restarts: u64,
@@ -27,7 +27,7 @@ pub(super) struct Operator<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Deed {
+enum Action {
     Transact,
     Trim,
     Widen,
@@ -36,31 +36,31 @@ enum Deed {
 }
 
 /// In this order; the first four are what even the shortest run must meet. A restart takes long on a busy machine, and nothing happens meanwhile.
-const DEEDS: [Deed; 12] = [
-    Deed::Transact,
-    Deed::Trim,
-    Deed::Widen,
-    Deed::Freeze,
-    Deed::Trim,
-    Deed::Restart,
-    Deed::Transact,
-    Deed::Trim,
-    Deed::Freeze,
-    Deed::Widen,
-    Deed::Trim,
-    Deed::Freeze,
+const ACTIONS: [Action; 12] = [
+    Action::Transact,
+    Action::Trim,
+    Action::Widen,
+    Action::Freeze,
+    Action::Trim,
+    Action::Restart,
+    Action::Transact,
+    Action::Trim,
+    Action::Freeze,
+    Action::Widen,
+    Action::Trim,
+    Action::Freeze,
 ];
 
 /// More partitions than that tell nothing new.
 const PARTITIONS_MAX: usize = 12;
 
 impl<'a> Operator<'a> {
-    pub(super) fn new(broker: &'a Broker, run: &'a str, stage: &'a Stage) -> Self {
+    pub(super) fn new(broker: &'a Broker, run: &'a str, supervisor: &'a Supervisor) -> Self {
         Self {
             broker,
             run,
-            stage,
-            random: Rng::with_seed(stage.seed ^ 0x0b),
+            supervisor,
+            random: Rng::with_seed(supervisor.seed ^ 0x0b),
             partitions: Topic::Plain.partitions() as usize,
             restarts: 0,
             freezes: 0,
@@ -72,19 +72,19 @@ impl<'a> Operator<'a> {
 
     /// Until the time is up.
     pub(super) fn work(&mut self) {
-        let mut deeds = DEEDS.iter().cycle();
-        while !self.stage.over.wait(Duration::from_millis(self.random.u64(300..2500))) {
-            let Some(deed) = deeds.next() else { return };
-            let result = match deed {
-                Deed::Transact => self.transact(),
-                Deed::Trim => self.trim(),
-                Deed::Widen => self.widen(),
-                Deed::Freeze => self.freeze(),
-                Deed::Restart => self.restart(),
+        let mut actions = ACTIONS.iter().cycle();
+        while !self.supervisor.over.wait(Duration::from_millis(self.random.u64(300..2500))) {
+            let Some(action) = actions.next() else { return };
+            let result = match action {
+                Action::Transact => self.transact(),
+                Action::Trim => self.trim(),
+                Action::Widen => self.widen(),
+                Action::Freeze => self.freeze(),
+                Action::Restart => self.restart(),
             };
-            self.stage.deeds.fetch_add(1, Ordering::Relaxed);
+            self.supervisor.actions.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = result {
-                self.stage.fail(format!("{deed:?}: {error}"));
+                self.supervisor.fail(format!("{action:?}: {error}"));
             }
         }
     }
@@ -141,7 +141,7 @@ impl<'a> Operator<'a> {
         let mut reached = self.broker.reached(&role.group(self.run), &topic)?;
         // Members may have handled everything at this moment; producers see to it that they have not.
         while reached.iter().all(|reached| reached.lag() < 2) {
-            if self.stage.over.wait(Duration::from_millis(50)) {
+            if self.supervisor.over.wait(Duration::from_millis(50)) {
                 return Ok(());
             }
             reached = self.broker.reached(&role.group(self.run), &topic)?;
@@ -151,7 +151,10 @@ impl<'a> Operator<'a> {
             let to = from + reached.lag() / 2;
             // Told first: nothing may be missed that is there.
             let partition = number as i64;
-            self.stage.scene(Topic::Trimmed).told.write(&Event::Trim { partition, offset: to });
+            self.supervisor
+                .history(Topic::Trimmed)
+                .recorder
+                .write(&Event::Trim { partition, offset: to });
             self.broker.trim(&topic, number as i32, to)?;
             self.passed += u64::from(to > from);
         }

@@ -7,8 +7,8 @@ use std::path::Path;
 use procession_core::{BoxError, Stored};
 use procession_file::FileLog;
 
-use crate::proof::{number, read_all};
-use crate::story::Story;
+use crate::compare::{number, read_all};
+use crate::history::CombinedHistory;
 
 /// Each group's records with their partitions, in the order in which they were stored.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Contents {
 
     /// Adds a `stored` event for each record, and a `route` wherever its group moves. Returns the
     /// number of moves.
-    pub(super) fn add_to(&self, story: &mut Story) -> io::Result<u64> {
+    pub(super) fn add_to(&self, history: &mut CombinedHistory) -> io::Result<u64> {
         let mut moves = 0;
         for (group, records) in &self.0 {
             let mut current = records[0].0;
@@ -59,10 +59,10 @@ impl Contents {
                 let of = format!(r#""g":"{group}","p":{partition}"#);
                 if std::mem::replace(&mut current, *partition) != *partition {
                     moves += 1;
-                    story.add(&format!(r#""e":"route",{of},"re":{}"#, stored.routing.get()))?;
+                    history.add(&format!(r#""e":"route",{of},"re":{}"#, stored.routing.get()))?;
                 }
                 let seq = number(stored).unwrap_or(-1);
-                story.add(&format!(r#""e":"stored",{of},"o":{},"seq":{seq}"#, stored.offset))?;
+                history.add(&format!(r#""e":"stored",{of},"o":{},"seq":{seq}"#, stored.offset))?;
             }
         }
         Ok(moves)

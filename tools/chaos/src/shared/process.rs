@@ -14,10 +14,10 @@ use procession_file::{FileLog, SubscriptionState};
 use procession_ordercheck::Recorder;
 
 use crate::clock;
-use crate::joint::member_name;
+use crate::merge::member_name;
 use crate::sink::Client;
 use crate::worker::{
-    Ending, Hands, Kind, PolicyPlan, fail, get_ready, order_back, record, run, say,
+    Ending, Handler, Kind, PolicyPlan, fail, get_ready, order_back, record, run, say,
 };
 
 /// The partition count of a new log.
@@ -163,7 +163,7 @@ fn member(
     let drains = args.role == Role::Drain;
     let mut random = Rng::with_seed(args.seed);
     let sink = Client::connect(args.sink, args.number)?;
-    let hands = Hands {
+    let handler = Handler {
         sink: Arc::new(sink.clone()),
         subscription: Kind::Handlers.name().to_owned(),
         random: Mutex::new(random.fork()),
@@ -187,7 +187,7 @@ fn member(
     }
     let builder = PolicyPlan::Park.set(builder, parked.clone());
     let kind = if drains || random.bool() { Kind::Handlers } else { Kind::Streams };
-    let (handle, run) = run(kind, builder, Arc::new(hands))?;
+    let (handle, run) = run(kind, builder, Arc::new(handler))?;
     let asked = Arc::clone(ending);
     thread::spawn(move || {
         while !asked.wait(Duration::from_secs(3600)) {}

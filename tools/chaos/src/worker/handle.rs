@@ -13,7 +13,7 @@ use super::PLANNED;
 
 /// What becomes of one record in one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum Behaviour {
     Quick,
     /// Awaits for so long.
     Waits(Duration),
@@ -22,7 +22,7 @@ pub(crate) enum Mood {
     Fails,
     Postpones,
     /// What becomes of the record is a matter of policy.
-    FailsForGood,
+    FailsPermanently,
     Panics,
 }
 
@@ -32,12 +32,12 @@ const ATTEMPTS_BAD: u32 = 4;
 /// The group that gets records faster than most members handle them, so that it is isolated.
 pub(crate) const LAGGING: &str = "lagging";
 
-impl Mood {
+impl Behaviour {
     /// `slow` is the usual wait, and up to three times it; so many in ten thousand are `bad`.
     pub(crate) fn of(random: &mut Rng, attempt: u32, slow: Duration, bad: u32) -> Self {
         let ms = |most| Duration::from_millis(most);
         if attempt <= ATTEMPTS_BAD && random.u32(..10_000) < bad {
-            return Self::FailsForGood;
+            return Self::FailsPermanently;
         }
         match random.u32(..1000) {
             0..600 => Self::Quick,
@@ -65,13 +65,13 @@ impl Sink for Member {
     }
 }
 
-/// A member's own hands.
+/// The handler of one member.
 #[derive(Debug)]
-pub(crate) struct Hands {
+pub(crate) struct Handler {
     pub(crate) sink: Arc<dyn Sink>,
     pub(crate) subscription: String,
     pub(crate) random: Mutex<Rng>,
-    /// See [`Mood::of`].
+    /// See [`Behaviour::of`].
     pub(crate) slow: Duration,
     /// How long a record of [`LAGGING`] takes.
     pub(crate) lagging: Duration,
@@ -81,25 +81,25 @@ pub(crate) struct Hands {
     pub(crate) leaves_effects: Option<tokio::runtime::Handle>,
 }
 
-impl Hands {
+impl Handler {
     /// Handles the records of a turn, one after the other.
     pub(crate) async fn handle(&self, turn: Turn) -> Result<(), Failure> {
         for (done, stored) in turn.records().iter().enumerate() {
             let attempt = if done == 0 { turn.attempt() } else { 1 };
-            let mood = self.mood(stored, attempt);
-            if let Mood::Waits(time) = mood {
+            let behaviour = self.behaviour(stored, attempt);
+            if let Behaviour::Waits(time) = behaviour {
                 wait(time).await;
             }
-            self.end(&turn, stored, mood).map_err(|e| e.after_first(done as u32))?;
+            self.end(&turn, stored, behaviour).map_err(|e| e.after_first(done as u32))?;
         }
         Ok(())
     }
 
     /// The same on a thread of its own.
     pub(crate) fn handle_blocking(&self, turn: &Turn) -> Result<(), Failure> {
-        match self.mood(turn.record(), turn.attempt()) {
-            Mood::Waits(time) => self.end(turn, turn.record(), Mood::Blocks(time)),
-            mood => self.end(turn, turn.record(), mood),
+        match self.behaviour(turn.record(), turn.attempt()) {
+            Behaviour::Waits(time) => self.end(turn, turn.record(), Behaviour::Blocks(time)),
+            behaviour => self.end(turn, turn.record(), behaviour),
         }
     }
 
@@ -108,14 +108,16 @@ impl Hands {
         self.random().u32(..times) == 0
     }
 
-    fn end(&self, turn: &Turn, stored: &Stored, mood: Mood) -> Result<(), Failure> {
-        match mood {
-            Mood::Quick | Mood::Waits(_) => {}
-            Mood::Blocks(time) => std::thread::sleep(time),
-            Mood::Fails => return Err(Failure::transient("planned to fail")),
-            Mood::Postpones => return Err(Failure::postpone(Duration::from_millis(20))),
-            Mood::FailsForGood => return Err(Failure::permanent("planned to fail for good")),
-            Mood::Panics => std::panic::panic_any(PLANNED),
+    fn end(&self, turn: &Turn, stored: &Stored, behaviour: Behaviour) -> Result<(), Failure> {
+        match behaviour {
+            Behaviour::Quick | Behaviour::Waits(_) => {}
+            Behaviour::Blocks(time) => std::thread::sleep(time),
+            Behaviour::Fails => return Err(Failure::transient("planned to fail")),
+            Behaviour::Postpones => return Err(Failure::postpone(Duration::from_millis(20))),
+            Behaviour::FailsPermanently => {
+                return Err(Failure::permanent("planned to fail for good"));
+            }
+            Behaviour::Panics => std::panic::panic_any(PLANNED),
         }
         // The last thing before the good end: nothing can come between but the death of the process.
         match self.effect(turn, stored) {
@@ -125,7 +127,7 @@ impl Hands {
     }
 
     fn effect(&self, turn: &Turn, stored: &Stored) -> Applied {
-        let number = crate::proof::number(stored);
+        let number = crate::compare::number(stored);
         let place = Place {
             sub: self.subscription.clone(),
             partition: i64::from(turn.partition().partition.get()),
@@ -146,13 +148,15 @@ impl Hands {
         }
     }
 
-    fn mood(&self, stored: &Stored, attempt: u32) -> Mood {
+    fn behaviour(&self, stored: &Stored, attempt: u32) -> Behaviour {
         let lags = stored.key().is_some_and(|key| key.as_bytes() == LAGGING.as_bytes());
-        let mood = Mood::of(&mut self.random(), attempt, self.slow, self.bad);
-        match mood {
-            Mood::Quick | Mood::Waits(_) if lags && self.lagging.is_zero() => Mood::Quick,
-            Mood::Quick | Mood::Waits(_) if lags => Mood::Waits(self.lagging),
-            mood => mood,
+        let behaviour = Behaviour::of(&mut self.random(), attempt, self.slow, self.bad);
+        match behaviour {
+            Behaviour::Quick | Behaviour::Waits(_) if lags && self.lagging.is_zero() => {
+                Behaviour::Quick
+            }
+            Behaviour::Quick | Behaviour::Waits(_) if lags => Behaviour::Waits(self.lagging),
+            behaviour => behaviour,
         }
     }
 

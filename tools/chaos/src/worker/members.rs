@@ -17,7 +17,7 @@ use procession_core::{
 };
 use procession_tokio::Tokio;
 
-use super::handle::Hands;
+use super::handle::Handler;
 use super::letters::PolicyPlan;
 use super::plant::{self, Plant};
 use super::{World, fail, lag};
@@ -131,7 +131,7 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
     let policy = PolicyPlan::of(world.life.number, kind);
     // One member in four is quick, so that the group also catches up and rejoins.
     let lags = !world.life.calm && random.u8(..4) > 0;
-    let hands = Hands {
+    let handler = Handler {
         sink: Arc::new(member.clone()),
         subscription: kind.name().to_owned(),
         random: Mutex::new(Rng::with_seed(random.u64(..))),
@@ -148,7 +148,7 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
         }
         _ => policy.set(builder, world.letters.clone()),
     };
-    let (handle, run) = match run(kind, builder, Arc::new(hands)) {
+    let (handle, run) = match run(kind, builder, Arc::new(handler)) {
         Ok(made) => made,
         Err(error) => fail(format_args!("a consumer: {error}")),
     };
@@ -199,38 +199,35 @@ pub(crate) type Run = BoxFuture<'static, Result<(), Error>>;
 pub(crate) fn run(
     kind: Kind,
     builder: ConsumerBuilder,
-    hands: Arc<Hands>,
+    handler: Arc<Handler>,
 ) -> Result<(Handle, Run), Error> {
     let consumer = builder.build()?;
     let handle = consumer.handle();
-    let handler = {
-        let hands = Arc::clone(&hands);
-        move |turn: Turn| {
-            let hands = Arc::clone(&hands);
-            async move { hands.handle(turn).await }
-        }
-    };
     let run: Run = match kind {
         Kind::Handlers | Kind::Batches => {
+            let handler = move |turn: Turn| {
+                let handler = Arc::clone(&handler);
+                async move { handler.handle(turn).await }
+            };
             Box::pin(consumer.run(handler).map(|ended| ended.map(drop)))
         }
         Kind::Blocking => {
-            let handler = move |turn: Turn| hands.handle_blocking(&turn);
+            let handler = move |turn: Turn| handler.handle_blocking(&turn);
             Box::pin(consumer.run_blocking(2, handler).map(|ended| ended.map(drop)))
         }
-        Kind::Streams => Box::pin(pull(consumer.stream(), hands)),
+        Kind::Streams => Box::pin(pull(consumer.stream(), handler)),
     };
     Ok((handle, run))
 }
 
 /// A loop of its own over the stream, with verdicts by hand.
-async fn pull(deliveries: Deliveries, hands: Arc<Hands>) -> Result<(), Error> {
+async fn pull(deliveries: Deliveries, handler: Arc<Handler>) -> Result<(), Error> {
     let failed = Mutex::new(None);
     deliveries
         .for_each_concurrent(32, |delivery| {
-            let (hands, failed) = (&hands, &failed);
+            let (handler, failed) = (&handler, &failed);
             async move {
-                if let Err(error) = async { verdict(delivery?, hands).await }.await {
+                if let Err(error) = async { verdict(delivery?, handler).await }.await {
                     *failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 }
             }
@@ -239,14 +236,14 @@ async fn pull(deliveries: Deliveries, hands: Arc<Hands>) -> Result<(), Error> {
     failed.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
 }
 
-async fn verdict(delivery: Delivery, hands: &Hands) -> Result<(), Error> {
-    if hands.now_and_then(100) {
+async fn verdict(delivery: Delivery, handler: &Handler) -> Result<(), Error> {
+    if handler.now_and_then(100) {
         // Without a verdict: it comes again.
         drop(delivery);
         return Ok(());
     }
     // A panic here would be the loop's own: it is one of those a stream gives back.
-    let handled = std::panic::AssertUnwindSafe(hands.handle(delivery.turn().clone()));
+    let handled = std::panic::AssertUnwindSafe(handler.handle(delivery.turn().clone()));
     let result = match handled.catch_unwind().await {
         Ok(result) => delivery.finish(result),
         Err(_) => delivery.retry("planned to panic"),

@@ -24,7 +24,7 @@ use procession_file::{FileLog, OpenOptions, SubscriptionState};
 use procession_ordercheck::Recorder;
 
 pub(crate) use ending::{Ending, PLANNED, fail, get_ready, say};
-pub(crate) use handle::{Hands, Sink};
+pub(crate) use handle::{Handler, Sink};
 pub(crate) use letters::{CASCADING, PolicyPlan, order_back};
 pub(crate) use members::{Kind, run};
 pub(crate) use plant::Plant;

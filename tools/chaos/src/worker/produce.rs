@@ -8,7 +8,7 @@ use procession_core::{ErrorKind, Producer, Record};
 
 use super::handle::LAGGING;
 use super::{World, fail, lag};
-use crate::ground::BALLAST;
+use crate::workdir::BALLAST;
 
 /// How many there are. No two send to the same group.
 pub(crate) const PRODUCERS: u64 = 2;

@@ -1,5 +1,4 @@
-//! Where a run takes place: a folder, and in it a small file system for the log alone, so that it can
-//! be filled up without harm to anybody.
+//! The folder of a run. The log has a small file system of its own in it, which can be filled safely.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,7 +7,7 @@ use std::process::Command;
 
 /// A folder with a small file system in it. Dropped, that is unmounted; the folder stays.
 #[derive(Debug)]
-pub(crate) struct Ground {
+pub(crate) struct Workdir {
     folder: PathBuf,
     mounted: bool,
     ballast: Option<File>,
@@ -20,23 +19,23 @@ pub(crate) const BALLAST: &str = "ballast";
 /// What it will be: ext4 in a file where that can be had, else one in memory.
 const KINDS: [&str; 2] = ["ext4", "tmpfs"];
 
-impl Ground {
+impl Workdir {
     /// Prepares an empty folder. Where nothing can be mounted, says why, and the disk will never be
     /// full.
     pub(crate) fn prepare(folder: &Path, bytes: u64) -> io::Result<(Self, Result<&str, String>)> {
-        let mut ground = Self { folder: folder.to_owned(), mounted: false, ballast: None };
-        fs::create_dir_all(ground.disk())?;
+        let mut workdir = Self { folder: folder.to_owned(), mounted: false, ballast: None };
+        fs::create_dir_all(workdir.disk())?;
         let mut reasons = Vec::new();
         for kind in KINDS {
-            match ground.mount(kind, bytes) {
+            match workdir.mount(kind, bytes) {
                 Ok(()) => {
-                    ground.mounted = true;
-                    return Ok((ground, Ok(kind)));
+                    workdir.mounted = true;
+                    return Ok((workdir, Ok(kind)));
                 }
                 Err(why) => reasons.push(format!("{kind}: {why}")),
             }
         }
-        Ok((ground, Err(reasons.join("; "))))
+        Ok((workdir, Err(reasons.join("; "))))
     }
 
     /// The folder of the log.
@@ -128,7 +127,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
-impl Drop for Ground {
+impl Drop for Workdir {
     fn drop(&mut self) {
         if self.mounted {
             self.ballast = None;
@@ -143,7 +142,9 @@ impl Drop for Ground {
 
 /// Goes on in a mount namespace of its own, where that can be had: what is mounted there vanishes
 /// with the last process in it, however that ends. Returns only if it cannot be had.
-pub(crate) fn go_on_alone(args: impl Iterator<Item = std::ffi::OsString>) -> io::Result<()> {
+pub(crate) fn exec_in_mount_namespace(
+    args: impl Iterator<Item = std::ffi::OsString>,
+) -> io::Result<()> {
     use std::os::unix::process::CommandExt as _;
 
     let root: &[&str] = &["--mount", "--propagation", "private"];

@@ -1,4 +1,4 @@
-//! Which fate each life meets: a deck of cards, shuffled by the seed, so that no kind is left to luck.
+//! The fault of each worker process. The seed shuffles rounds that hold every kind, so none is missed.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 /// What happens to a life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Fault {
     /// Killed so long after it was started, open or not.
     AtStart(Duration),
     /// Killed so long after it began to open the log.
@@ -27,7 +27,7 @@ pub(crate) enum Fate {
     WhileEnding(Duration, Duration),
 }
 
-impl Fate {
+impl Fault {
     /// In a few words.
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl Fate {
         }
     }
 
-    fn deal(kind: usize, random: &mut Rng) -> Self {
+    fn draw(kind: usize, random: &mut Rng) -> Self {
         let mut ms = |from, to| Duration::from_millis(random.u64(from..to));
         match kind {
             0 => Self::AtWork(ms(200, 1500)),
@@ -60,43 +60,43 @@ impl Fate {
     }
 }
 
-/// Cards of one round.
-const CARDS: usize = 10;
-/// What even the shortest run must meet comes first.
+/// Faults in one round.
+const ROUND: usize = 10;
+/// The faults that every run must have. They come first.
 const FIRST: usize = 4;
 
-/// Deals fates without end.
+/// An endless sequence of faults.
 #[derive(Debug)]
-pub(crate) struct Deck {
+pub(crate) struct FaultSchedule {
     random: Rng,
-    cards: Vec<usize>,
-    dealt: usize,
+    pending: Vec<usize>,
+    drawn: usize,
 }
 
-impl Deck {
+impl FaultSchedule {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Rng::with_seed(seed);
-        let (mut first, mut later): (Vec<_>, Vec<_>) = (0..CARDS).partition(|card| *card < FIRST);
+        let (mut first, mut later): (Vec<_>, Vec<_>) = (0..ROUND).partition(|kind| *kind < FIRST);
         random.shuffle(&mut first);
         random.shuffle(&mut later);
-        // The last one is dealt first.
+        // The last one is drawn first.
         later.append(&mut first);
-        Self { random, cards: later, dealt: 0 }
+        Self { random, pending: later, drawn: 0 }
     }
 
-    pub(crate) fn deal(&mut self) -> Fate {
-        if self.cards.is_empty() {
-            self.cards.extend(0..CARDS);
-            self.random.shuffle(&mut self.cards);
+    pub(crate) fn draw(&mut self) -> Fault {
+        if self.pending.is_empty() {
+            self.pending.extend(0..ROUND);
+            self.random.shuffle(&mut self.pending);
         }
-        self.dealt += 1;
-        let card = self.cards.pop().unwrap_or_default();
-        Fate::deal(card, &mut self.random)
+        self.drawn += 1;
+        let kind = self.pending.pop().unwrap_or_default();
+        Fault::draw(kind, &mut self.random)
     }
 
-    /// Whether all was dealt that even the shortest run must meet.
-    pub(crate) const fn has_shown_the_least(&self) -> bool {
-        self.dealt >= FIRST
+    /// Whether the faults that every run must have were drawn.
+    pub(crate) const fn has_covered_required_faults(&self) -> bool {
+        self.drawn >= FIRST
     }
 }
 
@@ -107,10 +107,11 @@ mod tests {
     #[test]
     fn the_shortest_run_meets_a_kill_a_stop_a_full_disk_and_a_kill_in_recovery() {
         for seed in 0..100 {
-            let mut deck = Deck::new(seed);
-            let mut names: Vec<_> =
-                std::iter::from_fn(|| (!deck.has_shown_the_least()).then(|| deck.deal().name()))
-                    .collect();
+            let mut schedule = FaultSchedule::new(seed);
+            let mut names: Vec<_> = std::iter::from_fn(|| {
+                (!schedule.has_covered_required_faults()).then(|| schedule.draw().name())
+            })
+            .collect();
             names.sort_unstable();
             let least =
                 ["full disk", "killed at work", "killed in recovery", "stopped and continued"];
@@ -119,16 +120,16 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_always_deals_the_same_fates_and_each_of_them_in_a_round() {
-        let deal = |seed, count| {
-            let mut deck = Deck::new(seed);
-            std::iter::repeat_with(move || deck.deal()).take(count).collect::<Vec<_>>()
+    fn one_seed_always_gives_the_same_faults_and_each_of_them_in_a_round() {
+        let draw = |seed, count| {
+            let mut schedule = FaultSchedule::new(seed);
+            std::iter::repeat_with(move || schedule.draw()).take(count).collect::<Vec<_>>()
         };
-        assert_eq!(deal(7, 100), deal(7, 100));
-        assert_ne!(deal(7, 100), deal(8, 100));
-        let mut names: Vec<_> = deal(7, CARDS).iter().map(|fate| fate.name()).collect();
+        assert_eq!(draw(7, 100), draw(7, 100));
+        assert_ne!(draw(7, 100), draw(8, 100));
+        let mut names: Vec<_> = draw(7, ROUND).iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), CARDS - 1, "killed at work is there twice: {names:?}");
+        assert_eq!(names.len(), ROUND - 1, "killed at work is there twice: {names:?}");
     }
 }

@@ -1,8 +1,8 @@
-//! The joint history of all lives: each life writes one of its own, and when it is dead its lines are
+//! The combined history of all lives: each life writes one of its own, and when it is dead its lines are
 //! judged and appended here. So nobody ever writes to a file that somebody else writes to.
 //!
 //! The history of a life begins with a line that only says where it goes on: at which ticket, and,
-//! by the number of a record, at which million of numbers. That line is not part of the story.
+//! by the number of a record, at which million of numbers. That line is not part of the history.
 //! `pause` and `resume` are not told: only the driver knows of them, and they change no verdict.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::tally::Tally;
 use crate::worker::CASCADING;
 
 /// Judges and keeps what lives have written.
-pub(crate) struct Story {
+pub(crate) struct CombinedHistory {
     out: BufWriter<File>,
     life: PathBuf,
     ticket: i64,
@@ -37,8 +37,8 @@ const NUMBERS: u64 = 1_000_000;
 /// and what was running come to some dozens; progress that stands still would soon pass this.
 const MAX_REPLAY: u64 = 1000;
 
-impl Story {
-    /// Starts a story in `out`; lives write to `life`.
+impl CombinedHistory {
+    /// Starts a history in `out`; lives write to `life`.
     pub(crate) fn begin(out: &Path, life: PathBuf) -> io::Result<Self> {
         Self::with_options(out, life, Options::default())
     }
@@ -96,7 +96,7 @@ impl Story {
         self.out.flush()
     }
 
-    /// The end of the story, and the verdict on its order.
+    /// The end of the history, and the verdict on its order.
     pub(crate) fn finish(mut self) -> io::Result<(Report, Tally)> {
         self.add("\"e\":\"finish\"")?;
         self.out.flush()?;
@@ -181,7 +181,8 @@ mod tests {
     fn only_where_every_life_cascades_nothing_may_end_well_behind_a_dead_record() {
         let judged = |subscription: &str| {
             let folder = tempfile::tempdir().unwrap();
-            let mut story = Story::begin(&folder.path().join("out"), PathBuf::new()).unwrap();
+            let mut history =
+                CombinedHistory::begin(&folder.path().join("out"), PathBuf::new()).unwrap();
             let by = format!("\"s\":\"{subscription}\",\"g\":\"x\"");
             for event in [
                 "\"e\":\"stored\",\"o\":0,\"g\":\"x\"".to_owned(),
@@ -190,9 +191,9 @@ mod tests {
                 format!("\"e\":\"begin\",\"o\":1,\"m\":\"a\",\"ep\":1,{by}"),
                 format!("\"e\":\"end\",\"o\":1,\"m\":\"a\",\"ep\":1,\"v\":\"ok\",{by}"),
             ] {
-                story.add(&event).unwrap();
+                history.add(&event).unwrap();
             }
-            let (report, tally) = story.finish().unwrap();
+            let (report, tally) = history.finish().unwrap();
             assert_eq!(tally.away(), 1);
             report.anomalies.into_iter().map(|found| (found.code, found.lines)).collect::<Vec<_>>()
         };
@@ -208,14 +209,14 @@ mod tests {
         };
         let anomalies = |partitions: [u32; 2]| {
             let folder = tempfile::tempdir().unwrap();
-            let mut story = Story::of_resized_log(&folder.path().join("out")).unwrap();
-            story.add(r#""e":"stored","g":"x","p":0,"o":0"#).unwrap();
-            story.add(r#""e":"route","g":"x","p":1,"re":1"#).unwrap();
-            story.add(r#""e":"stored","g":"x","p":1,"o":0"#).unwrap();
+            let mut history = CombinedHistory::of_resized_log(&folder.path().join("out")).unwrap();
+            history.add(r#""e":"stored","g":"x","p":0,"o":0"#).unwrap();
+            history.add(r#""e":"route","g":"x","p":1,"re":1"#).unwrap();
+            history.add(r#""e":"stored","g":"x","p":1,"o":0"#).unwrap();
             for event in partitions.into_iter().flat_map(turn) {
-                story.add(&event).unwrap();
+                history.add(&event).unwrap();
             }
-            let (report, _) = story.finish().unwrap();
+            let (report, _) = history.finish().unwrap();
             report.anomalies.iter().map(|found| found.code).collect::<BTreeSet<_>>()
         };
         assert_eq!(anomalies([0, 1]), BTreeSet::new());

@@ -1,4 +1,4 @@
-//! Who takes part: topics, and subscriptions whose members each are a process.
+//! The topics, producers and subscriptions of a run.
 
 use std::time::Duration;
 
@@ -99,14 +99,14 @@ pub(super) struct Role {
     pub(super) seats: usize,
 }
 
-/// What a life is.
+/// What a process does.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Player {
+pub(super) enum Participant {
     Member(&'static Role),
     Producer(Topic),
 }
 
-impl Player {
+impl Participant {
     /// All that are there at a time.
     pub(super) fn all() -> impl Iterator<Item = Self> {
         let members = ROLES.iter().flat_map(|role| vec![Self::Member(role); role.seats]);
@@ -115,7 +115,7 @@ impl Player {
     }
 
     pub(super) fn named(name: &str) -> Option<Self> {
-        Self::all().find(|player| player.name() == name)
+        Self::all().find(|participant| participant.name() == name)
     }
 
     /// That of its subscription, or of the topic that it writes.

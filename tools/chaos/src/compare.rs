@@ -1,4 +1,4 @@
-//! What the log holds in the end, beside what the story says it holds.
+//! What the log holds in the end, beside what the history says it holds.
 
 use std::collections::BTreeMap;
 use std::path::Path;

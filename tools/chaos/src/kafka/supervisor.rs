@@ -1,4 +1,4 @@
-//! Where lives go on beside each other, each on its seat, until the time is up.
+//! Starts a process in each seat, injects its fault and replaces it, until the time is up.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,12 +12,12 @@ use fastrand::Rng;
 use procession_core::BoxError;
 use procession_ordercheck::{Event, Recorder};
 
-use super::cast::{Player, Topic};
-use super::fate::{Deck, Fate};
+use super::faults::{Fault, FaultSchedule};
 use super::life::Plant;
-use crate::joint::{Part, member_name};
+use super::workload::{Participant, Topic};
+use crate::history::mark;
+use crate::merge::{Part, member_name};
 use crate::process::{End, Process};
-use crate::story::mark;
 use crate::verdict::Done;
 use crate::worker::Ending;
 use crate::{clock, sink};
@@ -29,11 +29,11 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const STOPS_MIN: u64 = 4;
 
 /// One of each kind but the last, which takes long.
-const DEEDS_MIN: u64 = 4;
+const ACTIONS_MIN: u64 = 4;
 
 /// What all seats share.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Supervisor {
     pub(super) folder: PathBuf,
     /// What each life needs to know, whatever it is.
     pub(super) arguments: Vec<String>,
@@ -43,44 +43,44 @@ pub(super) struct Stage {
     pub(super) over: Ending,
     /// Handlers are mended from now on.
     pub(super) calm: AtomicBool,
-    scenes: Vec<Scene>,
+    histories: Vec<TopicHistory>,
     lives: AtomicU64,
     /// Members that stood still for longer than their session, and went on.
     long_stops: AtomicU64,
     /// What the operator has done.
-    pub(super) deeds: AtomicU64,
+    pub(super) actions: AtomicU64,
     done: Mutex<Done>,
 }
 
-/// A topic, with a story and a sink of its own.
+/// The history files and the sink of one topic.
 #[derive(Debug)]
-pub(super) struct Scene {
+pub(super) struct TopicHistory {
     topic: Topic,
-    /// What the driver and the sink have to tell.
-    pub(super) told: Recorder,
+    /// For the events of the driver and the sink.
+    pub(super) recorder: Recorder,
     sink: SocketAddr,
     parts: Mutex<Vec<Part>>,
 }
 
-/// A life on a seat.
+/// The process in a seat.
 #[derive(Debug)]
-pub(super) struct Playing {
+pub(super) struct Running {
     pub(super) process: Process,
-    player: Player,
+    participant: Participant,
     number: u64,
 }
 
-impl Stage {
+impl Supervisor {
     pub(super) fn new(folder: PathBuf, seed: u64) -> io::Result<Self> {
-        let scenes = Topic::ALL.into_iter().map(|topic| {
+        let histories = Topic::ALL.into_iter().map(|topic| {
             let path = folder.join(format!("driver-{}.jsonl", topic.name()));
-            let told = Recorder::create(&path)?.unbuffered().by_clock(clock::now);
-            let sink = sink::serve(&told)?;
+            let recorder = Recorder::create(&path)?.unbuffered().by_clock(clock::now);
+            let sink = sink::serve(&recorder)?;
             let member = String::new();
             let parts = Mutex::new(vec![Part { path, member, since: 0, skipped: 0 }]);
-            Ok(Scene { topic, told, sink, parts })
+            Ok(TopicHistory { topic, recorder, sink, parts })
         });
-        let scenes = scenes.collect::<io::Result<_>>()?;
+        let histories = histories.collect::<io::Result<_>>()?;
         Ok(Self {
             folder,
             arguments: Vec::new(),
@@ -89,34 +89,37 @@ impl Stage {
             verbose: false,
             over: Ending::default(),
             calm: AtomicBool::new(false),
-            scenes,
+            histories,
             lives: AtomicU64::new(0),
             long_stops: AtomicU64::new(0),
-            deeds: AtomicU64::new(0),
+            actions: AtomicU64::new(0),
             done: Mutex::default(),
         })
     }
 
     #[expect(clippy::expect_used, reason = "there is one for each topic")]
-    pub(super) fn scene(&self, topic: Topic) -> &Scene {
-        self.scenes.iter().find(|scene| scene.topic == topic).expect("a scene for each topic")
+    pub(super) fn history(&self, topic: Topic) -> &TopicHistory {
+        self.histories
+            .iter()
+            .find(|history| history.topic == topic)
+            .expect("a history for each topic")
     }
 
     /// Lives on one seat, one after the other, until the time is up or something has failed.
-    pub(super) fn play(&self, player: Player, seat: u64) {
-        let mut deck = Deck::new(self.seed ^ (seat + 1) << 32, seat);
+    pub(super) fn run(&self, participant: Participant, seat: u64) {
+        let mut schedule = FaultSchedule::new(self.seed ^ (seat + 1) << 32, seat);
         while !self.over.is_asked() {
-            let fate = deck.deal();
-            if let Err(error) = self.live(player, fate) {
-                self.fail(format!("{fate:?}: {error}"));
+            let fault = schedule.draw();
+            if let Err(error) = self.live(participant, fault) {
+                self.fail(format!("{fault:?}: {error}"));
             }
         }
     }
 
-    fn live(&self, player: Player, fate: Fate) -> Result<(), BoxError> {
-        let mut life = self.begin(player)?;
-        self.tell(&life, &format!("{fate:?}"));
-        if let Fate::KilledAtStart(time) = fate {
+    fn live(&self, participant: Participant, fault: Fault) -> Result<(), BoxError> {
+        let mut life = self.begin(participant)?;
+        self.tell(&life, &format!("{fault:?}"));
+        if let Fault::KilledAtStart(time) = fault {
             self.over.wait(time);
             return self.kill(life);
         }
@@ -124,39 +127,39 @@ impl Stage {
         if !life.process.heard("open", PATIENCE, || false) && !life.process.has_ended()? {
             self.fail(format!("life {} did not join in time", life.number));
         }
-        match fate {
-            Fate::KilledAtStart(time) | Fate::Killed(time) => drop(self.over.wait(time)),
-            Fate::KilledWhileStopped(before, time) => {
+        match fault {
+            Fault::KilledAtStart(time) | Fault::Killed(time) => drop(self.over.wait(time)),
+            Fault::KilledWhileStopped(before, time) => {
                 self.over.wait(before);
                 self.pause(&life)?;
                 self.over.wait(time);
             }
-            Fate::KilledWhileLeaving(before, after) => {
+            Fault::KilledWhileLeaving(before, after) => {
                 self.over.wait(before);
                 life.process.ask_to_end();
                 std::thread::sleep(after);
             }
-            Fate::Leaves(time) => {
+            Fault::Leaves(time) => {
                 self.over.wait(time);
-                return self.see_out(life);
+                return self.shut_down(life);
             }
-            Fate::Stopped(before, time, _) | Fate::Hiccups(before, time) => {
+            Fault::Stopped(before, time, _) | Fault::Hiccups(before, time) => {
                 self.over.wait(before);
                 self.pause(&life)?;
                 // To the end of the stop, whatever the time is: it is short.
                 std::thread::sleep(time);
                 self.go_on(&life)?;
-                if let Fate::Stopped(.., after) = fate {
+                if let Fault::Stopped(.., after) = fault {
                     self.long_stops.fetch_add(1, Ordering::Relaxed);
                     self.over.wait(after);
                 }
-                return self.see_out(life);
+                return self.shut_down(life);
             }
         }
         self.kill(life)
     }
 
-    pub(super) fn begin(&self, player: Player) -> Result<Playing, BoxError> {
+    pub(super) fn begin(&self, participant: Participant) -> Result<Running, BoxError> {
         let number = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
         let path = self.folder.join(format!("life-{number}.jsonl"));
         mark(&path, 0, number)?;
@@ -167,67 +170,67 @@ impl Stage {
             format!("--number={number}"),
             format!("--seed={seed}"),
         ]);
-        if self.calm.load(Ordering::Relaxed) && matches!(player, Player::Member(_)) {
+        if self.calm.load(Ordering::Relaxed) && matches!(participant, Participant::Member(_)) {
             arguments.push("--calm".to_owned());
         }
-        let scene = self.scene(player.topic());
-        arguments.push(format!("--player={}", player.name()));
-        arguments.push(format!("--sink={}", scene.sink));
+        let history = self.history(participant.topic());
+        arguments.push(format!("--participant={}", participant.name()));
+        arguments.push(format!("--sink={}", history.sink));
         let plant = self.plant.and_then(|plant| plant.to_possible_value());
         arguments.extend(plant.map(|plant| format!("--plant={}", plant.get_name())));
         let (member, since) = (member_name(number), clock::now());
-        lock(&scene.parts).push(Part { path, member, since, skipped: 1 });
+        lock(&history.parts).push(Part { path, member, since, skipped: 1 });
         let process = Process::start("kafka-life", &arguments)?;
         self.done().lives += 1;
-        Ok(Playing { process, player, number })
+        Ok(Running { process, participant, number })
     }
 
-    fn kill(&self, life: Playing) -> Result<(), BoxError> {
-        let Playing { process, player, number } = life;
+    fn kill(&self, life: Running) -> Result<(), BoxError> {
+        let Running { process, participant, number } = life;
         let end = process.kill()?;
-        self.end(player, number, end);
+        self.end(participant, number, end);
         Ok(())
     }
 
     /// Asked to leave, and waited for.
-    pub(super) fn see_out(&self, life: Playing) -> Result<(), BoxError> {
-        let Playing { mut process, player, number } = life;
+    pub(super) fn shut_down(&self, life: Running) -> Result<(), BoxError> {
+        let Running { mut process, participant, number } = life;
         process.ask_to_end();
         let end = process.ends_within(PATIENCE)?;
-        self.end(player, number, end);
+        self.end(participant, number, end);
         Ok(())
     }
 
-    fn end(&self, player: Player, number: u64, end: End) {
+    fn end(&self, participant: Participant, number: u64, end: End) {
         if end != End::InOrder {
-            self.told(player).write(&Event::Crash { member: member_name(number) });
+            self.recorder(participant).write(&Event::Crash { member: member_name(number) });
         }
         match end {
             End::InOrder => {}
             End::Killed => self.done().kills += 1,
             End::Failed(why) => {
-                self.fail(format!("life {number}, {}: {why}", player.name()));
+                self.fail(format!("life {number}, {}: {why}", participant.name()));
             }
         }
     }
 
-    fn pause(&self, life: &Playing) -> Result<(), BoxError> {
+    fn pause(&self, life: &Running) -> Result<(), BoxError> {
         life.process.stop()?;
-        self.told(life.player).write(&Event::Pause { member: member_name(life.number) });
+        self.recorder(life.participant).write(&Event::Pause { member: member_name(life.number) });
         self.done().stops += 1;
         Ok(())
     }
 
-    fn go_on(&self, life: &Playing) -> Result<(), BoxError> {
-        self.told(life.player).write(&Event::Resume { member: member_name(life.number) });
+    fn go_on(&self, life: &Running) -> Result<(), BoxError> {
+        self.recorder(life.participant).write(&Event::Resume { member: member_name(life.number) });
         Ok(life.process.go_on()?)
     }
 
     /// Whether all has happened that even the shortest run must meet.
-    pub(super) fn has_shown_the_least(&self) -> bool {
+    pub(super) fn has_covered_required_faults(&self) -> bool {
         self.done().kills > 0
             && self.long_stops.load(Ordering::Relaxed) >= STOPS_MIN
-            && self.deeds.load(Ordering::Relaxed) >= DEEDS_MIN
+            && self.actions.load(Ordering::Relaxed) >= ACTIONS_MIN
     }
 
     /// What must not happen ends the run.
@@ -240,21 +243,21 @@ impl Stage {
         lock(&self.done)
     }
 
-    fn told(&self, player: Player) -> &Recorder {
-        &self.scene(player.topic()).told
+    fn recorder(&self, participant: Participant) -> &Recorder {
+        &self.history(participant.topic()).recorder
     }
 
-    fn tell(&self, life: &Playing, what: &str) {
+    fn tell(&self, life: &Running, what: &str) {
         if self.verbose {
-            eprintln!("life {}, {}: {what}", life.number, life.player.name());
+            eprintln!("life {}, {}: {what}", life.number, life.participant.name());
         }
     }
 }
 
-impl Scene {
+impl TopicHistory {
     /// All histories of this topic, which are at their end.
     pub(super) fn end(&self) -> io::Result<Vec<Part>> {
-        self.told.flush()?;
+        self.recorder.flush()?;
         Ok(std::mem::take(&mut *lock(&self.parts)))
     }
 }

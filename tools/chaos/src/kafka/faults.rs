@@ -1,14 +1,14 @@
-//! What happens to the members on one seat, one after the other.
+//! The faults of the successive processes in one seat.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::cast::SESSION;
+use super::workload::SESSION;
 
 /// What happens to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Fault {
     /// Killed so long after it has joined.
     Killed(Duration),
     /// Works, stands still for longer than its session, and goes on for so long, as a zombie at first.
@@ -27,8 +27,8 @@ pub(super) enum Fate {
 
 const KINDS: usize = 7;
 
-impl Fate {
-    fn deal(kind: usize, random: &mut Rng) -> Self {
+impl Fault {
+    fn draw(kind: usize, random: &mut Rng) -> Self {
         let mut ms = |from, to| Duration::from_millis(random.u64(from..to));
         match kind {
             0 => Self::Killed(ms(1500, 7000)),
@@ -42,27 +42,26 @@ impl Fate {
     }
 }
 
-/// Deals fates without end. The first ones are those that the shortest run must meet, another one on
-/// each seat.
+/// An endless sequence of faults. The first ones are those that every run must have, and differ by seat.
 #[derive(Debug)]
-pub(super) struct Deck {
+pub(super) struct FaultSchedule {
     random: Rng,
-    cards: Vec<usize>,
+    pending: Vec<usize>,
 }
 
-impl Deck {
+impl FaultSchedule {
     pub(super) fn new(seed: u64, seat: u64) -> Self {
-        // The last one is dealt first.
-        Self { random: Rng::with_seed(seed), cards: vec![seat as usize % 3] }
+        // The last one is drawn first.
+        Self { random: Rng::with_seed(seed), pending: vec![seat as usize % 3] }
     }
 
-    pub(super) fn deal(&mut self) -> Fate {
-        if self.cards.is_empty() {
-            self.cards.extend(0..KINDS);
-            self.random.shuffle(&mut self.cards);
+    pub(super) fn draw(&mut self) -> Fault {
+        if self.pending.is_empty() {
+            self.pending.extend(0..KINDS);
+            self.random.shuffle(&mut self.pending);
         }
-        let card = self.cards.pop().unwrap_or_default();
-        Fate::deal(card, &mut self.random)
+        let kind = self.pending.pop().unwrap_or_default();
+        Fault::draw(kind, &mut self.random)
     }
 }
 
@@ -72,19 +71,19 @@ mod tests {
 
     #[test]
     fn the_first_three_seats_begin_with_a_kill_a_stop_and_a_leave() {
-        let first = |seat| Deck::new(7, seat).deal();
-        assert!(matches!(first(0), Fate::Killed(_)));
-        assert!(matches!(first(1), Fate::Stopped(_, still, _) if still > SESSION));
-        assert!(matches!(first(2), Fate::Leaves(_)));
+        let first = |seat| FaultSchedule::new(7, seat).draw();
+        assert!(matches!(first(0), Fault::Killed(_)));
+        assert!(matches!(first(1), Fault::Stopped(_, still, _) if still > SESSION));
+        assert!(matches!(first(2), Fault::Leaves(_)));
     }
 
     #[test]
-    fn one_seed_always_deals_the_same_fates() {
-        let deal = |seed| {
-            let mut deck = Deck::new(seed, 0);
-            std::iter::repeat_with(move || deck.deal()).take(50).collect::<Vec<_>>()
+    fn one_seed_always_gives_the_same_faults() {
+        let draw = |seed| {
+            let mut schedule = FaultSchedule::new(seed, 0);
+            std::iter::repeat_with(move || schedule.draw()).take(50).collect::<Vec<_>>()
         };
-        assert_eq!(deal(7), deal(7));
-        assert_ne!(deal(7), deal(8));
+        assert_eq!(draw(7), draw(7));
+        assert_ne!(draw(7), draw(8));
     }
 }

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 
 use procession_ordercheck::{Committed, Event, Parting, Place, Verdict, parse};
 
-use crate::proof::Held;
-use crate::story::Story;
+use crate::compare::Held;
+use crate::history::CombinedHistory;
 
 /// A history to be joined: the lines after the first `skipped`, all above the ticket `since`.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) fn member_name(life: u64) -> String {
     format!("life{life}")
 }
 
-/// What only the joint history shows.
+/// What only the combined history shows.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     /// Commits that were unanswered when the partition was lost, or answered after that.
@@ -48,12 +48,12 @@ pub(crate) struct Seen {
 /// Why those were, as their letters say. The budget of records and bytes is never used up here.
 const FULL: &str = "its partition was full";
 
-/// Tells the story of a topic, in the order of the clock. `compacted` is what it holds in the end, by
+/// Merges the histories of a topic, in the order of the clock. `compacted` is what it holds in the end, by
 /// partition, if compactions remove records from it.
 pub(crate) fn join(
     mut parts: Vec<Part>,
     compacted: &[Held],
-    story: &mut Story,
+    history: &mut CombinedHistory,
     seen: &mut Seen,
 ) -> io::Result<()> {
     parts.sort_by_key(|part| Reverse(part.since));
@@ -78,7 +78,7 @@ pub(crate) fn join(
         {
             open.remove(&from);
         }
-        judge.take(ticket, &opened[from], &line, story)?;
+        judge.take(ticket, &opened[from], &line, history)?;
     }
 }
 
@@ -120,7 +120,13 @@ impl<'a> Judge<'a> {
         Self { compacted, owners, dropped, stopped, vanished, letters, seen }
     }
 
-    fn take(&mut self, ticket: i64, member: &str, line: &str, story: &mut Story) -> io::Result<()> {
+    fn take(
+        &mut self,
+        ticket: i64,
+        member: &str,
+        line: &str,
+        history: &mut CombinedHistory,
+    ) -> io::Result<()> {
         let (_, event) = parse(0, line).map_err(|e| io::Error::other(e.to_string()))?;
         // Behind the ticket.
         let words = line.split_once(',').map_or("", |(_, words)| words);
@@ -142,8 +148,8 @@ impl<'a> Judge<'a> {
                 if owners.last().is_none_or(|(top, ..)| *top < owner.epoch) {
                     owners.push((owner.epoch, ticket, owner.member.clone()));
                 }
-                story.add(words)?;
-                return self.pass_vanished(sub, *partition, None, story);
+                history.add(words)?;
+                return self.pass_vanished(sub, *partition, None, history);
             }
             Event::Commit { sub, partition, owner, result, .. } => {
                 let share = (sub.clone(), *partition);
@@ -151,7 +157,7 @@ impl<'a> Judge<'a> {
                 let gone = self.dropped.get(&(share, owner.epoch)).is_some_and(|at| *at > asked);
                 self.seen.late_commits += u64::from(newer || gone);
                 if newer && *result == Committed::Ok {
-                    return story.add(&words.replace("\"res\":\"ok\"", "\"res\":\"unknown\""));
+                    return history.add(&words.replace("\"res\":\"ok\"", "\"res\":\"unknown\""));
                 }
             }
             Event::Drop { sub, partition, owner, .. } => {
@@ -165,17 +171,17 @@ impl<'a> Judge<'a> {
                 self.seen.fenced += 1;
             }
             Event::Stored { partition, offset, group, seq } => {
-                if story.tally.knows(*partition, *offset, group, *seq) {
+                if history.tally.knows(*partition, *offset, group, *seq) {
                     return Ok(());
                 }
                 self.note_vanished(*partition, *offset, group);
-                let latest = story.tally.latest(*partition);
-                story.add(words)?;
+                let latest = history.tally.latest(*partition);
+                history.add(words)?;
                 // Told by a zombie, of what it had read once: the owner was there, and did not find it.
                 if latest.is_some_and(|latest| *offset < latest)
                     && let Some((sub, _)) = self.owners.keys().find(|(_, of)| of == partition)
                 {
-                    self.pass_vanished(&sub.clone(), *partition, Some(*offset), story)?;
+                    self.pass_vanished(&sub.clone(), *partition, Some(*offset), history)?;
                 }
                 return Ok(());
             }
@@ -186,7 +192,7 @@ impl<'a> Judge<'a> {
                 self.unvanish(place);
                 let share = (place.sub.clone(), place.partition);
                 if self.newer(&share, owner.epoch).is_some() {
-                    return story.add_of_zombie(words);
+                    return history.add_of_zombie(words);
                 }
             }
             // The next owner has found its letter, and told of it; or it does not count.
@@ -201,7 +207,7 @@ impl<'a> Judge<'a> {
             Event::Redrive { place } if self.is_over(place, member) => return Ok(()),
             _ => {}
         }
-        story.add(words)
+        history.add(words)
     }
 
     /// Since when a newer epoch has the partition.
@@ -239,7 +245,7 @@ impl<'a> Judge<'a> {
         sub: &str,
         partition: i64,
         only: Option<i64>,
-        story: &mut Story,
+        history: &mut CombinedHistory,
     ) -> io::Result<()> {
         let vanished = self.vanished.entry(partition).or_default();
         let passed = match only {
@@ -251,7 +257,7 @@ impl<'a> Judge<'a> {
         for (offset, group) in passed {
             self.seen.compacted += 1;
             let group = String::from_utf8_lossy(&group);
-            story.add(&format!(
+            history.add(&format!(
                 "\"e\":\"skip\",\"s\":\"{sub}\",\"p\":{partition},\"o\":{offset},\"g\":\"{group}\",\
                  \"why\":\"compacted\""
             ))?;
@@ -277,9 +283,9 @@ mod tests {
             Part { path, member, since: number as i64, skipped: 0 }
         });
         let out = folder.path().join("out");
-        let (mut story, mut seen) = (Story::of_topic(&out).unwrap(), Seen::default());
-        join(parts.collect(), compacted, &mut story, &mut seen).unwrap();
-        story.finish().unwrap();
+        let (mut history, mut seen) = (CombinedHistory::of_topic(&out).unwrap(), Seen::default());
+        join(parts.collect(), compacted, &mut history, &mut seen).unwrap();
+        history.finish().unwrap();
         let text = fs::read_to_string(out).unwrap();
         (text.lines().map(|line| line.split_once(',').unwrap().1.to_owned()).collect(), seen)
     }
