@@ -1,19 +1,20 @@
 //! Consumers of a file log keep each group in order while the log is resized under backlog.
 #![cfg(feature = "file")]
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::future::{join, join_all, try_join_all};
 use procession::backend::Log;
 use procession::{
-    Bare, Budget, ConsumerBuilder, Failure, FileLog, Letters, OpenOptions, Policy, Record, Runtime,
-    SeekTo, SipRouter, Start, Turn,
+    Budget, ConsumerBuilder, Failure, FileLog, Letters, OpenOptions, Policy, Record, SeekTo,
+    SipRouter, Start, Turn,
 };
+use procession_testkit::{eventually, sleep};
 use tempfile::TempDir;
 
 use crate::support::Ledger;
@@ -81,19 +82,6 @@ impl Site {
     }
 }
 
-async fn sleep(duration: Duration) {
-    let (mut timer, at) = (Bare.timer(), Instant::now() + duration);
-    poll_fn(|cx| timer.poll_at(at, cx)).await;
-}
-
-async fn until(mut is_met: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !is_met().await {
-        assert!(Instant::now() < deadline, "the consumer has stalled");
-        sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// Older records are slower, so that a missing barrier lets their successors overtake them.
 async fn handle(ledger: &Ledger, turn: Turn) -> Result<(), Failure> {
     let running = ledger.begin(&turn);
@@ -142,7 +130,7 @@ fn running_members_follow_resizes_under_backlog() {
         |turn| handle(&ledger, turn),
         async |_| {
             site.backlog().await;
-            until(async || ledger.done() == TOTAL).await;
+            eventually("the records", async || ledger.done() == TOTAL).await;
         },
     );
     assert_eq!(ledger.repeats(), 0);
@@ -179,7 +167,7 @@ fn a_consumer_of_a_read_only_log_keeps_order() {
         |turn| handle(&ledger, turn),
         async |_| {
             site.backlog().await;
-            until(async || ledger.done() == TOTAL).await;
+            eventually("the records", async || ledger.done() == TOTAL).await;
         },
     );
     assert_eq!(ledger.repeats(), 0);
@@ -204,7 +192,7 @@ fn a_stuck_group_with_a_long_backlog_is_isolated_and_delays_only_itself() {
         [member(&site)],
         |turn| handle_unless(&ledger, Some(stuck), turn),
         async |consumer| {
-            until(async || ledger.done() == others).await;
+            eventually("the records", async || ledger.done() == others).await;
             let groups = consumer.explain_group(format!("g{stuck}")).await.unwrap();
             assert!(groups.iter().any(|group| group.isolated), "{groups:?}");
         },
@@ -228,13 +216,13 @@ fn a_parked_group_stays_parked_across_resizes_and_is_redriven_in_order() {
     let others = TOTAL - TOTAL / GROUPS;
     run_during([member()], handler, async |_| {
         site.backlog().await;
-        until(async || ledger.done() == others).await;
+        eventually("the records", async || ledger.done() == others).await;
     });
     block_on(parked.resize(2)).unwrap();
     is_broken.store(false, SeqCst);
     run_during([member()], handler, async |_| {
         Letters::new(parked.clone()).redrive(format!("g{group}")).await.unwrap();
-        until(async || ledger.done() == TOTAL).await;
+        eventually("the records", async || ledger.done() == TOTAL).await;
     });
     assert_eq!(ledger.repeats(), 0);
 }
@@ -249,7 +237,7 @@ fn retention_waits_for_a_stopped_subscription_and_then_frees_the_retired_partiti
         |turn| handle(&running, turn),
         async |_| {
             site.backlog().await;
-            until(async || running.done() == TOTAL).await;
+            eventually("the records", async || running.done() == TOTAL).await;
         },
     );
     assert_eq!(block_on(site.log.trim()).unwrap().pinned_by[0].subscription, "stopped".into());
@@ -336,7 +324,7 @@ fn check_held_groups_are_not_overtaken(steps: &[&str], cascades: bool, has_stuck
         for group in 0..10 {
             Letters::new(letters.clone()).redrive(format!("g{group}")).await.unwrap();
         }
-        until(async || ran.borrow().len() >= 50).await;
+        eventually("the records", async || ran.borrow().len() >= 50).await;
     });
     (0..10).for_each(|group| assert_eq!(payloads(group), "012", "{steps:?}: g{group}"));
 }

@@ -1,17 +1,15 @@
 //! Backlogs delay no other key, on each real backend with default settings. Nothing here measures time: the other keys
 //! must finish while the backlog is still there.
 
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use futures::future::join;
 use procession::{
-    Bare, ConsumerBuilder, Failure, FileLog, Letters, Log, Policy, Retry, Runtime, Summary,
-    TenantLimits, Turn,
+    ConsumerBuilder, Failure, FileLog, Letters, Log, Policy, Retry, Summary, TenantLimits, Turn,
 };
+use procession_testkit::{eventually, sleep};
 
 use crate::common::ms;
 use crate::support::{Effects, fill, round_robin};
@@ -59,19 +57,6 @@ fn topic(name: &str) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str())))
 }
 
-async fn sleep(duration: Duration) {
-    let (mut timer, at) = (Bare.timer(), Instant::now() + duration);
-    poll_fn(|cx| timer.poll_at(at, cx)).await;
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting for {what}");
-        sleep(ms(10)).await;
-    }
-}
-
 /// Counts the turns of the backlog, whose keys begin with `g`, and those of the other keys.
 #[derive(Default)]
 struct Handler {
@@ -110,12 +95,12 @@ impl Handler {
 
     /// Waits for this many other records, and returns how much of the backlog has run by then.
     async fn others_finish(&self, records: usize) -> usize {
-        until("the other keys", || self.others.load(SeqCst) == records).await;
+        eventually("the other keys", async || self.others.load(SeqCst) == records).await;
         self.backlog.load(SeqCst)
     }
 
     async fn backlog_runs(&self, records: usize) {
-        until("the backlog", || self.backlog.load(SeqCst) >= records).await;
+        eventually("the backlog", async || self.backlog.load(SeqCst) >= records).await;
     }
 }
 

@@ -7,17 +7,14 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use procession::{
-    Appending, Batch, Chunk, CleanupPolicy, Commit, Epoch, Error, Key, LogInfo, OffsetStore,
-    Position, Version, Want,
-};
-use procession::{
-    Budget, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupState, Handle, Letters, Log, LogId,
-    Offset, Order, OutOfRange, Partition, PartitionId, Policy, Retry, Stall, Summary, Turn,
-    Warning,
+    Budget, CleanupPolicy, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, FileLog,
+    GroupState, Handle, Key, Letters, Log, LogId, Offset, OffsetStore, Order, OutOfRange,
+    Partition, PartitionId, Policy, Position, Retry, Stall, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, long_back_off, ms, progress_of, run_during};
+use crate::support::hooked::Hooked;
 use crate::support::metered::Metered;
 use crate::support::{Effects, Virtual, fill, round_robin};
 
@@ -233,39 +230,21 @@ fn progress_without_its_cursors_or_with_another_offset_repeats_in_order() {
 }
 
 /// A log with a retention of 100 s, whose reads below offset [`HOT`] fail on demand.
-struct Unreliable(MemoryLog, Arc<AtomicBool>);
-
-#[async_trait::async_trait]
-impl Log for Unreliable {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn cleanup_policy(&self) -> CleanupPolicy {
-        let mut policy = CleanupPolicy::default();
-        policy.retain_for = Some(ms(100_000));
-        policy
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        if self.1.load(Ordering::SeqCst) && wants[0].from.get() < HOT as u64 {
+fn unreliable(log: &MemoryLog, fails: Arc<AtomicBool>) -> Hooked<MemoryLog> {
+    let mut policy = CleanupPolicy::default();
+    policy.retain_for = Some(ms(100_000));
+    Hooked::new(log.clone()).with_cleanup_policy(policy).on_read(async move |log, wants, max| {
+        if fails.load(Ordering::SeqCst) && wants[0].from.get() < HOT as u64 {
             return Err(Error::new(ErrorKind::Unavailable, "read an old segment"));
         }
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+        log.read(&wants, max).await
+    })
 }
 
 #[test]
 fn a_failing_catch_up_is_reported_once_and_delays_no_other_group() {
     let (site, fails) = (Site::new(records(false)), Arc::<AtomicBool>::default());
-    let builder = site.builder_on(Unreliable(site.log.clone(), Arc::clone(&fails)));
+    let builder = site.builder_on(unreliable(&site.log, Arc::clone(&fails)));
     run_during(
         &site.world,
         builder,
@@ -294,7 +273,7 @@ fn retention_that_nears_a_cursor_is_reported_once() {
     let log = MemoryLog::builder().partitions(1).clock(|| std::time::UNIX_EPOCH).build().unwrap();
     let site = Site { log, ..Site::new([]) };
     site.world.block_on(fill(site.log.clone(), records(false)));
-    let builder = site.builder_on(Unreliable(site.log.clone(), Arc::default()));
+    let builder = site.builder_on(unreliable(&site.log, Arc::default()));
     let reports = || site.warned(|it| matches!(it, Warning::RetentionNear { .. }));
     run_during(
         &site.world,

@@ -4,20 +4,17 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 
 use futures::future::{join, join3, select};
-use procession::backend::OneOrMany;
 use procession::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Commit, ConsumerBuilder, Error, ErrorKind,
-    Failure, Handle, Letters, LocalMembership, Log, LogInfo, Offset, OffsetStore, Outcome,
-    Partition, Policy, Position, Receipts, Retry, SeekTo, SubscriptionOffsets, Summary, Turn,
-    Version, Want, Warning,
+    Appending, Budget, CleanupPolicy, Commit, ConsumerBuilder, ErrorKind, Failure, Handle, Letters,
+    LocalMembership, Log, Offset, OffsetStore, Partition, Policy, Position, Retry, SeekTo,
+    SubscriptionOffsets, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{long_back_off, ms, progress_of, run_during};
-use crate::support::hooked::{Call, Hooked};
+use crate::support::hooked::{Call, Hooked, Unanswered};
 use crate::support::{Effects, Virtual, fill, round_robin};
 
 const BYTES_MAX: usize = 3_000;
@@ -41,42 +38,8 @@ struct Site {
     warnings: Arc<Mutex<Vec<Warning>>>,
 }
 
-/// The receipts of an append that is never answered.
-struct Never;
-
-impl Receipts for Never {
-    fn poll(&self, _: u32, _: u32, _: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
-        Poll::Pending
-    }
-}
-
 fn unanswered() -> Appending {
-    Appending::waiting(Arc::new(Never), 0, 1)
-}
-
-/// A log with a cleanup policy.
-struct Cleaned(MemoryLog, CleanupPolicy);
-
-#[async_trait::async_trait]
-impl Log for Cleaned {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn cleanup_policy(&self) -> CleanupPolicy {
-        self.1
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+    Appending::waiting(Arc::new(Unanswered), 0, 1)
 }
 
 impl Site {
@@ -471,7 +434,7 @@ fn an_idle_member_rewrites_its_overflow_before_retention_deletes_it() {
         let builder = || site.without_overflow().on_exhausted(policy.clone());
         // The second member has nothing new to commit.
         for _ in 0..2 {
-            let overflow = Cleaned(site.overflow.clone(), cleanup);
+            let overflow = Hooked::new(site.overflow.clone()).with_cleanup_policy(cleanup);
             site.run(builder().progress_overflow(overflow), async |_| {
                 site.expect_healthy().await;
                 let old = site.overflow_end().await;
@@ -553,7 +516,11 @@ fn an_unsuitable_overflow_log_is_refused() {
     let cases = [
         (site.builder().progress_overflow(site.log.clone()), "a separate log"),
         (site.builder().on_exhausted(Policy::park(site.overflow.clone())), "a separate log"),
-        (site.builder().progress_overflow(Cleaned(MemoryLog::new(1), cleanup)), "compaction"),
+        (
+            site.builder()
+                .progress_overflow(Hooked::new(MemoryLog::new(1)).with_cleanup_policy(cleanup)),
+            "compaction",
+        ),
         (site.builder().progress_overflow(small), "32 KiB"),
         (site.builder().progress_bytes_max(127), "at least 128"),
     ];

@@ -4,10 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use procession::{FileLog, PostgresLog, Producer, Record, SeekTo};
+use procession_testkit::eventually;
 use tempfile::NamedTempFile;
 
 static OBSERVED: LazyLock<(PrometheusHandle, NamedTempFile)> = LazyLock::new(|| {
@@ -31,19 +31,11 @@ fn warnings(log: &str) -> usize {
     text.lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()
 }
 
-async fn eventually(holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 async fn fill_until_reported(log: &str, producer: Producer) {
     for _ in 0..50 {
         producer.send(Record::new("a", vec![0; 40_000])).await.unwrap();
     }
-    eventually(|| warnings(log) > 0 && held_bytes(log) > Some(1e6)).await;
+    eventually("the warning", async || warnings(log) > 0 && held_bytes(log) > Some(1e6)).await;
 }
 
 #[tokio::test]
@@ -57,7 +49,7 @@ async fn a_file_log_reports_an_abandoned_subscription() {
     log.trim().await.unwrap();
     assert_eq!(warnings("on-disk"), 1);
     log.remove_subscription("look").await.unwrap();
-    eventually(|| held_bytes("on-disk") == Some(0.0)).await;
+    eventually("the gauge", async || held_bytes("on-disk") == Some(0.0)).await;
 }
 
 #[tokio::test]
@@ -71,5 +63,5 @@ async fn a_postgres_log_reports_an_abandoned_subscription() {
     fill_until_reported(&name, log.producer()).await;
     assert!(OBSERVED.0.render().contains("procession_postgres_vacuum_held_transactions{"));
     drop(log);
-    eventually(|| held_bytes(&name) == Some(0.0)).await;
+    eventually("the gauge", async || held_bytes(&name) == Some(0.0)).await;
 }

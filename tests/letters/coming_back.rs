@@ -5,11 +5,11 @@ use std::sync::Arc;
 use procession::{Class, ConsumerBuilder, Error, ErrorKind, Failure, Letters, Log, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
+use crate::faulty_logs::slow_log;
 use crate::shop::{Shop, beside, ms};
 use crate::support::growing::Growing;
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill};
-use crate::troubled::slow_log;
 
 #[test]
 fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer() {

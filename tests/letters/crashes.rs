@@ -4,20 +4,19 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use procession::{
-    Commit, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Failure, Inlet, Key,
-    Letters, LocalMembership, Log, Membership, Offset, OffsetStore, Partition, Policy, Position,
-    Seat, Subscription, Turn,
+    Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Event, Failure, Key, Letters,
+    LocalMembership, Log, Offset, OffsetStore, Partition, Policy, Position, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::InletSpy;
 
+use crate::faulty_logs::silent_log;
 use crate::shop::{Shop, beside, ms};
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill};
-use crate::troubled::silent_log;
 
 /// Goal: what a crash left to be committed is committed, also where nothing else comes. Method: the first
 /// run parks the only record and is dropped before a commit; the second one finds its letter.
@@ -116,30 +115,14 @@ fn what_was_moved_before_a_crash_is_committed_by_the_next_owner() {
     }
 }
 
-/// The members of one process, and a way to tell the last one that joined something else.
-#[derive(Default)]
-struct Tapped(LocalMembership, Mutex<Option<Arc<dyn Inlet>>>);
-
-#[async_trait]
-impl Membership for Tapped {
-    async fn join(
-        &self,
-        subscription: &Subscription,
-        inlet: Arc<dyn Inlet>,
-    ) -> Result<Box<dyn Seat>, Error> {
-        *self.1.lock().unwrap() = Some(Arc::clone(&inlet));
-        self.0.join(subscription, inlet).await
-    }
-}
-
 #[test]
 fn a_letter_whose_verdict_comes_after_its_partition_was_lost_runs_again() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
     shop.send(3..5);
     shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
-    let tapped = Arc::new(Tapped::default());
-    let builder = shop.builder(Policy::park(parked)).membership(Arc::clone(&tapped));
+    let spy = InletSpy::default();
+    let builder = shop.builder(Policy::park(parked)).membership(spy.clone());
     let seen = shop.world.block_on(async {
         let mut stream = builder.stream().unwrap();
         let mut first = None;
@@ -152,7 +135,7 @@ fn a_letter_whose_verdict_comes_after_its_partition_was_lost_runs_again() {
         }
         let first = first.unwrap();
         assert_eq!(first.payload(), b"0");
-        let inlet = tapped.1.lock().unwrap().take().unwrap();
+        let inlet = spy.inlet();
         // It comes straight back to the same member.
         inlet.event(Event::Lost(vec![first.partition()]));
         inlet.event(Event::Assigned(vec![first.partition()]));
@@ -175,12 +158,12 @@ fn a_letter_whose_verdict_comes_after_its_partition_was_lost_runs_again() {
 #[test]
 fn a_failure_of_a_partition_that_was_lost_ends_no_run() {
     let shop = Shop::new(&[]);
-    let tapped = Arc::new(Tapped::default());
-    let builder = shop.builder(Policy::Stop).membership(Arc::clone(&tapped));
+    let spy = InletSpy::default();
+    let builder = shop.builder(Policy::Stop).membership(spy.clone());
     shop.world.block_on(async {
         let mut stream = builder.stream().unwrap();
         let first = stream.next().await.unwrap().unwrap();
-        let inlet = tapped.1.lock().unwrap().take().unwrap();
+        let inlet = spy.inlet();
         inlet.event(Event::Lost(vec![first.partition()]));
         inlet.event(Event::Assigned(vec![first.partition()]));
         let fenced = first.reject(Failure::permanent("the sink knows a newer owner")).unwrap_err();

@@ -5,8 +5,8 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod faulty_logs;
 mod shop;
-mod troubled;
 
 mod backends;
 mod claim_cost;
@@ -16,6 +16,7 @@ mod expiry;
 mod expiry_races;
 mod file_replays;
 mod independence;
+mod log_faults;
 mod newest;
 mod orders;
 mod policies;
@@ -27,5 +28,4 @@ mod seeks;
 mod sources;
 mod summaries;
 mod tenants;
-mod trouble;
 mod upgrades;

@@ -8,10 +8,10 @@ use futures::future::select;
 use procession::{Failure, Letters, Log, Policy, Retry, Turn};
 use procession_memory::MemoryLog;
 
+use crate::faulty_logs::slow_log;
 use crate::shop::{Shop, beside, ms};
 use crate::support::hooked::Hooked;
 use crate::support::{Virtual, fill};
-use crate::troubled::slow_log;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Command {

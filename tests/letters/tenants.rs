@@ -7,8 +7,8 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 
+use crate::faulty_logs::slow_log;
 use crate::shop::{Shop, beside, ms};
-use crate::troubled::slow_log;
 
 /// The keys a and b belong to "acme", and c to "other".
 pub(crate) fn with_tenants(builder: ConsumerBuilder) -> ConsumerBuilder {

@@ -1,63 +1,27 @@
 //! Partitions that are added to a log while a subscription exists.
 
 use std::collections::BTreeMap;
-use std::future::pending;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
-use async_trait::async_trait;
 use procession::{
-    Batch, Budget, Claim, ConsumerBuilder, Error, Event, Inlet, Log, LogId, Membership, Offset,
-    Partition, PartitionId, Record, Seat, Start, Subscription, Timestamp, Turn,
+    Batch, ConsumerBuilder, Error, Event, Log, LogId, Partition, PartitionId, Record, Start,
+    Timestamp, Turn,
 };
+use procession_testkit::ManualMembership;
 
 use crate::site::{Site, ms};
 use crate::support::growing::Growing;
 use crate::support::round_robin;
 
-/// Gives out partitions when a test says so, and reads nothing.
-#[derive(Clone, Default)]
-struct Given {
-    members: Arc<Mutex<Vec<Arc<dyn Inlet>>>>,
-    started: Arc<Mutex<BTreeMap<u32, u64>>>,
+fn assign(group: &ManualMembership, member: usize, partitions: &[u32]) {
+    let partition = |p: &u32| PartitionId::new(LogId::new(0), Partition::new(*p));
+    group.inlet(member).event(Event::Assigned(partitions.iter().map(partition).collect()));
 }
 
-impl Given {
-    fn give(&self, member: usize, partitions: &[u32]) {
-        let partition = |p: &u32| PartitionId::new(LogId::new(0), Partition::new(*p));
-        let inlet = Arc::clone(&self.members.lock().unwrap()[member]);
-        inlet.event(Event::Assigned(partitions.iter().map(partition).collect()));
-    }
-
-    /// Where each partition began, by its number.
-    fn started(&self) -> Vec<(u32, u64)> {
-        self.started.lock().unwrap().iter().map(|(partition, from)| (*partition, *from)).collect()
-    }
-}
-
-#[async_trait]
-impl Membership for Given {
-    async fn join(&self, _: &Subscription, inlet: Arc<dyn Inlet>) -> Result<Box<dyn Seat>, Error> {
-        self.members.lock().unwrap().push(inlet);
-        Ok(Box::new(self.clone()))
-    }
-}
-
-#[async_trait]
-impl Seat for Given {
-    fn start(&self, claim: Claim, from: Offset) {
-        self.started.lock().unwrap().insert(claim.partition.partition.get(), from.get());
-    }
-    fn credit(&self, _: Claim, _: Budget) {}
-    fn live(&self) -> bool {
-        true
-    }
-    async fn drive(&self) -> Error {
-        pending().await
-    }
-    async fn leave(&self, _: Instant) -> Result<(), Error> {
-        Ok(())
-    }
+/// Where each partition last began, by its number.
+fn started(group: &ManualMembership) -> Vec<(u32, u64)> {
+    let starts = group.started().into_iter();
+    let starts = starts.map(|(claim, from)| (claim.partition.partition.get(), from.get()));
+    starts.collect::<BTreeMap<_, _>>().into_iter().collect()
 }
 
 /// Every start that is not the earliest record, for a log that was filled before.
@@ -84,7 +48,7 @@ async fn nothing(_: Turn) -> Result<(), Error> {
 #[test]
 fn a_partition_that_is_added_while_a_member_runs_is_read_from_its_first_record() {
     for start in STARTS {
-        let (site, group) = (Site::new(1), Given::default());
+        let (site, group) = (Site::new(1), ManualMembership::default());
         let log = Growing::new(1, 2);
         site.world.block_on(async {
             append(&log, 0, 5).await;
@@ -92,17 +56,17 @@ fn a_partition_that_is_added_while_a_member_runs_is_read_from_its_first_record()
             let handle = consumer.handle();
             let story = async {
                 site.world.sleep(ms(10)).await;
-                group.give(0, &[0]);
+                assign(&group, 0, &[0]);
                 site.world.sleep(ms(10)).await;
                 log.show(2);
                 append(&log, 1, 3).await;
-                group.give(0, &[1]);
+                assign(&group, 0, &[1]);
                 site.world.sleep(ms(10)).await;
                 handle.shutdown().await;
             };
             futures::join!(consumer.run(nothing), story).0.unwrap();
         });
-        assert_eq!(group.started(), [(0, 5), (1, 0)], "{start:?}");
+        assert_eq!(started(&group), [(0, 5), (1, 0)], "{start:?}");
     }
 }
 
@@ -127,7 +91,7 @@ fn a_partition_that_was_added_while_nobody_ran_is_read_from_its_first_record() {
 #[test]
 fn members_that_begin_together_start_where_they_were_told_to_in_every_partition() {
     for start in STARTS {
-        let (site, group) = (Site::new(1), Given::default());
+        let (site, group) = (Site::new(1), ManualMembership::default());
         let log = Growing::new(2, 2);
         site.world.block_on(async {
             append(&log, 0, 5).await;
@@ -137,22 +101,22 @@ fn members_that_begin_together_start_where_they_were_told_to_in_every_partition(
             let handles = [first.handle(), second.handle()];
             let story = async {
                 site.world.sleep(ms(10)).await;
-                group.give(0, &[0]);
+                assign(&group, 0, &[0]);
                 site.world.sleep(ms(1_000)).await;
-                group.give(1, &[1]);
+                assign(&group, 1, &[1]);
                 site.world.sleep(ms(10)).await;
                 futures::join!(handles[0].shutdown(), handles[1].shutdown());
             };
             let ends = futures::join!(first.run(nothing), second.run(nothing), story);
             ends.0.and(ends.1).unwrap();
         });
-        assert_eq!(group.started(), [(0, 5), (1, 3)], "{start:?}");
+        assert_eq!(started(&group), [(0, 5), (1, 3)], "{start:?}");
     }
 }
 
 #[test]
 fn until_end_ends_though_a_partition_is_added_meanwhile() {
-    let (site, group) = (Site::new(1), Given::default());
+    let (site, group) = (Site::new(1), ManualMembership::default());
     let log = Growing::new(1, 2);
     site.world.block_on(async {
         let builder = builder(&site, &log, Start::Earliest).membership(group.clone());
@@ -160,9 +124,9 @@ fn until_end_ends_though_a_partition_is_added_meanwhile() {
             site.world.sleep(ms(10)).await;
             log.show(2);
             append(&log, 1, 3).await;
-            group.give(0, &[0, 1]);
+            assign(&group, 0, &[0, 1]);
         };
         futures::join!(builder.until_end().run(nothing), story).0.unwrap();
     });
-    assert_eq!(group.started(), [(0, 0), (1, 0)]);
+    assert_eq!(started(&group), [(0, 0), (1, 0)]);
 }

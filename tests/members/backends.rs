@@ -12,6 +12,7 @@ use futures::executor::block_on;
 use procession::{
     AnyLog, ConsumerBuilder, Control, Failure, Handle, Letters, Policy, Retry, TenantLimits, Turn,
 };
+use procession_testkit::eventually;
 
 use crate::support::{fill, round_robin};
 
@@ -189,7 +190,7 @@ impl Replicas {
             calls.lock().unwrap().push(Call { replica, tenant, at: Instant::now() });
             std::future::ready(wait.map_or(Ok(()), Err))
         }));
-        until(|| handle.health().ready).await;
+        eventually("readiness", async || handle.health().ready).await;
         self.running.push(handle);
         self.started += 1;
     }
@@ -209,7 +210,7 @@ impl Replicas {
 
     async fn await_calls(&self, tenant: &str, more: usize) {
         let count = self.calls(tenant).len() + more;
-        until(|| self.calls(tenant).len() >= count).await;
+        eventually("the calls", async || self.calls(tenant).len() >= count).await;
     }
 }
 
@@ -226,7 +227,10 @@ async fn operate_three_replicas(location: String) {
     {
         replicas.running[0].store_control(control).await.unwrap();
     }
-    until(|| replicas.running.iter().all(|it| it.stored_controls().unwrap().len() == 2)).await;
+    eventually("the controls", async || {
+        replicas.running.iter().all(|it| it.stored_controls().unwrap().len() == 2)
+    })
+    .await;
     replicas.send("paused", 200).await;
     replicas.send("rated", 15_000).await;
 
@@ -252,9 +256,9 @@ async fn operate_three_replicas(location: String) {
     assert!(excess <= 30.0, "{excess}");
 
     replicas.send("busy", 300).await;
-    until(|| !replicas.calls("busy").is_empty()).await;
+    eventually("the busy tenant", async || !replicas.calls("busy").is_empty()).await;
     replicas.running[0].store_control(Control::ResumeTenant("paused".into())).await.unwrap();
-    until(|| replicas.calls("paused").len() >= 200).await;
+    eventually("the resumed tenant", async || replicas.calls("paused").len() >= 200).await;
     replicas.await_calls("rated", 100).await;
     for replica in 0..replicas.started {
         let calls = replicas.calls("busy").into_iter().filter(|it| it.replica == replica).count();
@@ -274,12 +278,4 @@ fn largest_excess(calls: &[Call], per_second: f64) -> f64 {
         largest = largest.max(excess);
     }
     largest
-}
-
-async fn until(holds: impl Fn() -> bool + Send) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < 120 * SECOND, "timed out");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }

@@ -1,6 +1,5 @@
 //! Claims and commits that cross a change of owner.
 
-use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,14 +7,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt;
 use procession::{
-    BoxFuture, Claim, Consumer, ConsumerBuilder, Deliveries, Drain, Error, Event, Inlet,
-    LocalMembership, Membership, Offset, OffsetStore, PartitionId, Seat, Subscription, Summary,
+    BoxFuture, Consumer, ConsumerBuilder, Deliveries, Drain, Error, Event, Inlet, LocalMembership,
+    LogId, Membership, OffsetStore, Partition, PartitionId, Seat, Subscription, Summary,
 };
 use procession_memory::MemoryStore;
+use procession_testkit::ManualMembership;
 
 use crate::site::{Site, ms};
 use crate::support::hooked::{Call, Hooked};
-use crate::support::{Virtual, fill, poll_once, round_robin};
+use crate::support::{fill, poll_once, round_robin};
 
 /// A consumer that never runs.
 fn drop_unrun(consumer: Consumer) -> Summary {
@@ -137,94 +137,60 @@ fn a_commit_of_a_member_that_gives_up_is_never_overtaken_by_the_one_of_who_takes
     assert_eq!(site.ledger.repeats(), 0);
 }
 
-/// A membership that takes a partition away while it is being claimed, without a drain.
-struct Fickle(Virtual);
-
-struct NoSeat;
-
-#[async_trait]
-impl Membership for Fickle {
-    async fn join(&self, _: &Subscription, inlet: Arc<dyn Inlet>) -> Result<Box<dyn Seat>, Error> {
-        let all = vec![PartitionId::new(procession::LogId::new(0), procession::Partition::new(0))];
-        inlet.event(Event::Assigned(all.clone()));
-        let world = self.0.clone();
-        procession::Runtime::spawn(
-            &self.0,
-            Box::pin(async move {
-                // The store takes 300 ms: its first answer is still to come.
-                world.sleep(ms(100)).await;
-                inlet.event(Event::Lost(all));
-            }),
-        );
-        Ok(Box::new(NoSeat))
-    }
-}
-
-#[async_trait]
-impl Seat for NoSeat {
-    fn start(&self, _: Claim, _: Offset) {
-        panic!("a lost partition was started");
-    }
-    fn credit(&self, _: Claim, _: procession::Budget) {}
-    fn live(&self) -> bool {
-        true
-    }
-    async fn drive(&self) -> Error {
-        pending().await
-    }
-    async fn leave(&self, _: std::time::Instant) -> Result<(), Error> {
-        Ok(())
-    }
-}
-
 #[test]
 fn a_claim_whose_partition_was_lost_meanwhile_goes_no_further() {
     let site = Site::new(1);
     let claims = Arc::default();
     let store = slow_store(&site, Arc::clone(&claims));
+    let all = vec![PartitionId::new(LogId::new(0), Partition::new(0))];
+    let membership = ManualMembership::assigning(all.clone());
     site.world.block_on(async {
         let consumer = ConsumerBuilder::new("test", site.log.clone(), store.clone())
-            .membership(Fickle(site.world.clone()))
+            .membership(membership.clone())
             .runtime(site.world.clone())
             .build()
             .unwrap();
         let handle = consumer.handle();
         let stop = async {
-            site.world.sleep(ms(2000)).await;
+            // The store takes 300 ms: its first answer is still to come.
+            site.world.sleep(ms(100)).await;
+            membership.inlet(0).event(Event::Lost(all));
+            site.world.sleep(ms(1900)).await;
             handle.shutdown().await;
         };
         futures::join!(site.work(consumer, ms(1)), stop).0.unwrap();
     });
+    assert_eq!(membership.started(), [], "a lost partition was started");
     // A new key takes two: one that finds nothing, one with a start. The second would have fenced
     // who has the partition now.
     assert_eq!(claims.load(Ordering::SeqCst), 1);
 }
 
 /// A membership whose member hears of each share only after something else has happened.
-struct Tells<F> {
+struct BeforeAssignment<F> {
     membership: LocalMembership,
     before: Arc<F>,
 }
 
 /// The inlet of that member.
-struct Late<F> {
+struct HookedInlet<F> {
     inlet: Arc<dyn Inlet>,
     before: Arc<F>,
 }
 
 #[async_trait]
-impl<F: Fn() + Send + Sync + 'static> Membership for Tells<F> {
+impl<F: Fn() + Send + Sync + 'static> Membership for BeforeAssignment<F> {
     async fn join(
         &self,
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        let late = Late { inlet, before: Arc::clone(&self.before) };
+        let late = HookedInlet { inlet, before: Arc::clone(&self.before) };
         self.membership.join(subscription, Arc::new(late)).await
     }
 }
 
-impl<F: Fn() + Send + Sync> Inlet for Late<F> {
+impl<F: Fn() + Send + Sync> Inlet for HookedInlet<F> {
     fn event(&self, event: Event) {
         if matches!(&event, Event::Assigned(partitions) if !partitions.is_empty()) {
             (self.before)();
@@ -256,7 +222,8 @@ fn a_member_that_joins_waits_until_the_other_knows_what_it_has() {
         let second = Arc::clone(&second);
         move || assert!(!drive(&mut second.lock().unwrap()), "there is nothing to deliver")
     };
-    let membership = Tells { membership: site.membership.clone(), before: Arc::new(before) };
+    let membership =
+        BeforeAssignment { membership: site.membership.clone(), before: Arc::new(before) };
     let mut first = ConsumerBuilder::new("test", site.log.clone(), site.store)
         .membership(membership)
         .stream()

@@ -1,27 +1,23 @@
 //! Logs that a membership adds and removes while a consumer runs, and the names that turns give them.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use procession::{
-    Budget, Claim, ConsumerBuilder, Error, ErrorKind, Event, Failure, GroupCondition, Handle,
-    Inlet, Log, LogId, Membership, Offset, Partition, PartitionId, Policy, Seat, Start,
-    Subscription, Turn, Want, Warning,
+    Budget, ConsumerBuilder, ErrorKind, Event, Failure, GroupCondition, Handle, Inlet, Log, LogId,
+    Offset, Partition, PartitionId, Policy, Start, Turn, Want, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::ManualMembership;
 
 use crate::site::ms;
 use crate::support::{Virtual, fill};
 
 /// A consumer on a pattern, whose logs the test adds and removes.
-#[derive(Clone)]
 struct Pattern {
     world: Virtual,
-    inlet: Arc<OnceLock<Arc<dyn Inlet>>>,
-    started: Arc<Mutex<Vec<(Claim, Offset)>>>,
+    membership: ManualMembership,
     /// The log's name and the payload of each turn that has succeeded.
     done: Arc<Mutex<Vec<(String, String)>>>,
     removed: Arc<Mutex<Vec<String>>>,
@@ -29,13 +25,13 @@ struct Pattern {
 
 impl Pattern {
     fn new() -> Self {
-        let (inlet, started, done, removed) = Default::default();
-        Self { world: Virtual::new(), inlet, started, done, removed }
+        let membership = ManualMembership::assigning(Vec::new());
+        Self { world: Virtual::new(), membership, done: Arc::default(), removed: Arc::default() }
     }
 
     fn builder(&self, logs: Vec<Arc<dyn Log>>) -> ConsumerBuilder {
         let removed = Arc::clone(&self.removed);
-        ConsumerBuilder::following("test", logs, MemoryStore::new(), self.clone())
+        ConsumerBuilder::following("test", logs, MemoryStore::new(), self.membership.clone())
             .runtime(self.world.clone())
             .on_warning(move |warning| {
                 if let Warning::LogRemoved { log, .. } = warning {
@@ -65,8 +61,8 @@ impl Pattern {
         self.world.block_on(futures::future::join(run, script)).0.unwrap();
     }
 
-    fn inlet(&self) -> &dyn Inlet {
-        &**self.inlet.get().unwrap()
+    fn inlet(&self) -> Arc<dyn Inlet> {
+        self.membership.inlet(0)
     }
 
     /// Adds a log, assigns its partition and delivers its records.
@@ -75,7 +71,8 @@ impl Pattern {
         let partition = PartitionId::new(id, Partition::new(0));
         self.inlet().event(Event::Assigned(vec![partition]));
         self.world.sleep(ms(10)).await;
-        let (claim, from) = self.started.lock().unwrap().pop().unwrap();
+        let (claim, from) = self.membership.started().pop().unwrap();
+        assert_eq!(claim.partition, partition);
         let want = Want { partition: partition.partition, from, max: Budget::new(100, 1 << 20) };
         for chunk in log.read(&[want], want.max).await.unwrap() {
             self.inlet().event(Event::Records(claim, chunk));
@@ -86,31 +83,6 @@ impl Pattern {
 
     fn take_done(&self) -> Vec<(String, String)> {
         std::mem::take(&mut *self.done.lock().unwrap())
-    }
-}
-
-#[async_trait]
-impl Membership for Pattern {
-    async fn join(&self, _: &Subscription, inlet: Arc<dyn Inlet>) -> Result<Box<dyn Seat>, Error> {
-        self.inlet.get_or_init(|| inlet).event(Event::Assigned(Vec::new()));
-        Ok(Box::new(self.clone()))
-    }
-}
-
-#[async_trait]
-impl Seat for Pattern {
-    fn start(&self, claim: Claim, from: Offset) {
-        self.started.lock().unwrap().push((claim, from));
-    }
-    fn credit(&self, _: Claim, _: Budget) {}
-    fn live(&self) -> bool {
-        true
-    }
-    async fn drive(&self) -> Error {
-        pending().await
-    }
-    async fn leave(&self, _: Instant) -> Result<(), Error> {
-        Ok(())
     }
 }
 
@@ -222,7 +194,7 @@ fn settings_that_need_fixed_logs_are_refused() {
     let builder = || Pattern::new().builder(Vec::new());
     for (name, builder) in [
         ("`log`", builder().log(MemoryLog::new(1))),
-        ("`membership`", builder().membership(Pattern::new())),
+        ("`membership`", builder().membership(ManualMembership::default())),
         ("`until_end`", builder().until_end()),
         ("`global_order`", builder().global_order()),
         ("`start`", builder().start(Start::Latest)),

@@ -8,10 +8,10 @@ mod support;
 mod site;
 
 mod added;
-mod attacks;
 mod backends;
 mod churn;
 mod claims;
+mod edge_cases;
 mod ends;
 mod first_reads;
 mod following;

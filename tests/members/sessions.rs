@@ -2,56 +2,55 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use procession::{
-    BoxFuture, Budget, Claim, ConsumerBuilder, Error, Event, Inlet, LocalMembership, Membership,
-    Offset, Seat, Subscription, Summary, Turn,
+    BoxFuture, Budget, Claim, ConsumerBuilder, Error, Event, Inlet, Membership, Offset, Seat,
+    Subscription, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::InletSpy;
 
 use crate::support::{Effects, Virtual, fill, round_robin};
 
-/// A membership of the library, whose members can be cut off from it.
+/// A membership whose member has no live session until [`Self::heard`] is called.
 #[derive(Clone, Default)]
-struct Wavering {
-    inner: LocalMembership,
+struct Disconnected {
+    inner: InletSpy,
     live: Arc<AtomicBool>,
-    inlet: Arc<Mutex<Option<Arc<dyn Inlet>>>>,
 }
 
-struct WaveringSeat {
+struct DisconnectedSeat {
     inner: Box<dyn Seat>,
     live: Arc<AtomicBool>,
 }
 
-impl Wavering {
+impl Disconnected {
     /// The coordinator was heard from.
     fn heard(&self) {
         self.live.store(true, Ordering::SeqCst);
-        self.inlet.lock().unwrap().as_ref().unwrap().event(Event::Live);
+        self.inner.inlet().event(Event::Live);
     }
 }
 
 #[async_trait]
-impl Membership for Wavering {
+impl Membership for Disconnected {
     async fn join(
         &self,
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        *self.inlet.lock().unwrap() = Some(Arc::clone(&inlet));
         let inner = self.inner.join(subscription, inlet).await?;
-        Ok(Box::new(WaveringSeat { inner, live: Arc::clone(&self.live) }))
+        Ok(Box::new(DisconnectedSeat { inner, live: Arc::clone(&self.live) }))
     }
 }
 
 #[async_trait]
-impl Seat for WaveringSeat {
+impl Seat for DisconnectedSeat {
     fn start(&self, claim: Claim, from: Offset) {
         self.inner.start(claim, from);
     }
@@ -74,7 +73,7 @@ impl Seat for WaveringSeat {
 fn a_member_that_is_heard_again_starts_the_turns_that_waited_for_it() {
     for workers in [None, Some(2)] {
         let (clock, effects, membership) =
-            (Virtual::new(), Effects::default(), Wavering::default());
+            (Virtual::new(), Effects::default(), Disconnected::default());
         clock.block_on(async {
             let log = MemoryLog::new(2);
             fill(log.clone(), round_robin(3, 30)).await;

@@ -6,7 +6,6 @@
 
 pub mod counting;
 pub mod growing;
-pub mod hooked;
 pub mod metered;
 
 use std::collections::BTreeMap;
@@ -18,6 +17,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use procession::{BoxFuture, Log, Record, Runtime, Timer};
+#[allow(unused_imports, reason = "each test file uses its own part")]
+pub use procession_testkit::hooked;
 
 /// A runtime of one thread whose time stands still while anything can run, and then jumps to the
 /// next timer.

@@ -1,7 +1,6 @@
 //! Records that a log removes are not taken for a changed `tenant` function.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -10,13 +9,15 @@ use async_trait::async_trait;
 use futures::executor::block_on;
 use futures::future::join;
 use procession::{
-    Appending, Bare, Batch, Chunk, CleanupPolicy, Commit, Committed, Emitted, LogInfo, OffsetStore,
-    Output, Position, Progress, Retry, Runtime, TransactionalStore, Version, Want,
+    CleanupPolicy, Commit, Committed, Emitted, OffsetStore, Output, Position, Progress, Retry,
+    TransactionalStore, Want,
 };
+use procession_testkit::sleep;
 
 use super::*;
 use crate::common::long_back_off;
 use crate::support::fill;
+use crate::support::hooked::Hooked;
 
 const FIRST: Partition = Partition::new(0);
 
@@ -124,8 +125,7 @@ impl Retained {
         {
             let finished = self.runs.finished();
             assert!(started.elapsed() < Duration::from_secs(120), "{finished} of {count}");
-            let (mut timer, at) = (Bare.timer(), Instant::now() + ms(5));
-            poll_fn(|cx| timer.poll_at(at, cx)).await;
+            sleep(ms(5)).await;
         }
         self.log.trim().await.unwrap();
     }
@@ -205,47 +205,11 @@ fn retention_behind_the_moving_cursor_of_a_long_backlog_keeps_the_cursors() {
     assert_eq!((site.runs.discards(), site.runs.repeats()), (vec![], 0));
 }
 
-/// A log that reports a cleanup policy, and has removed the records in a range.
-#[derive(Clone)]
-struct Cleaned {
-    log: MemoryLog,
-    policy: CleanupPolicy,
-    removed: Arc<Mutex<Range<u64>>>,
-}
-
-impl Cleaned {
-    fn new(change: fn(&mut CleanupPolicy)) -> Self {
-        let mut policy = CleanupPolicy::default();
-        change(&mut policy);
-        Self { log: MemoryLog::new(1), policy, removed: Arc::default() }
-    }
-}
-
-#[async_trait]
-impl Log for Cleaned {
-    fn info(&self) -> Arc<LogInfo> {
-        self.log.info()
-    }
-    fn cleanup_policy(&self) -> CleanupPolicy {
-        self.policy
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.log.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        let mut chunks = self.log.read(wants, max).await?;
-        let removed = self.removed.lock().unwrap().clone();
-        chunks
-            .iter_mut()
-            .for_each(|it| it.records.retain(|it| !removed.contains(&it.offset.get())));
-        Ok(chunks)
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.log.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.log.changed(seen).await
-    }
+/// A log that reports a cleanup policy.
+fn cleaned(change: fn(&mut CleanupPolicy)) -> Hooked<MemoryLog> {
+    let mut policy = CleanupPolicy::default();
+    change(&mut policy);
+    Hooked::new(MemoryLog::new(1)).with_cleanup_policy(policy)
 }
 
 /// The handlers here emit nothing.
@@ -261,16 +225,26 @@ impl TransactionalStore for Transactions {
 /// A compacted log in which 200 records of `quiet` follow a backlog of `noisy`.
 struct Compacted {
     world: Virtual,
-    log: Cleaned,
+    log: Hooked<MemoryLog>,
+    /// The offsets that compaction has removed.
+    removed: Arc<Mutex<Range<u64>>>,
     store: MemoryStore,
     runs: Runs,
 }
 
 impl Compacted {
     fn new(backlog: Vec<(String, String)>) -> Self {
-        let (world, log) = (Virtual::new(), Cleaned::new(|it| it.compacts = true));
+        let (world, removed) = (Virtual::new(), Arc::new(Mutex::new(0..0)));
+        let gap = Arc::clone(&removed);
+        let log = cleaned(|it| it.compacts = true).on_read(async move |log, wants, max| {
+            let mut chunks = log.read(&wants, max).await?;
+            for chunk in &mut chunks {
+                chunk.records.retain(|it| !gap.lock().unwrap().contains(&it.offset.get()));
+            }
+            Ok(chunks)
+        });
         world.block_on(fill(log.clone(), backlog.into_iter().chain(records("quiet", 200, 1))));
-        Self { world, log, store: MemoryStore::new(), runs: Runs::default() }
+        Self { world, log, removed, store: MemoryStore::new(), runs: Runs::default() }
     }
 
     fn plain(&self) -> ConsumerBuilder {
@@ -291,7 +265,7 @@ impl Compacted {
     }
 
     fn compact(&self) {
-        *self.log.removed.lock().unwrap() = 2_010..2_190;
+        *self.removed.lock().unwrap() = 2_010..2_190;
     }
 
     fn finish(&self, builder: ConsumerBuilder) -> Result<(usize, usize), Error> {
@@ -320,7 +294,7 @@ fn a_trusted_name_continues_after_compaction_or_a_cut_without_repeats() {
     site.isolate(trusting());
     site.compact();
     site.isolate(trusting());
-    site.log.log.trim(FIRST, Offset::new(700)).unwrap();
+    site.log.inner.trim(FIRST, Offset::new(700)).unwrap();
     assert_eq!(site.finish(trusting().out_of_range(OutOfRange::Earliest)).unwrap(), (1_500, 0));
     assert_eq!(site.runs.warned("trust_function_names"), [""; 0]);
 }
@@ -350,14 +324,15 @@ fn cursors_of_record_keys_depend_on_no_tenant_function() {
 fn limited_retention_of_the_overflow_log_is_announced_and_named_under_exactly_once() {
     let site =
         Compacted::new((0..2_000).map(|n| (format!("noisy/{}", n % 20), "".into())).collect());
-    let overflow = Cleaned::new(|it| it.retain_for = Some(Duration::from_secs(604_800)));
-    let builder =
-        |log: &Cleaned| site.plain().progress_bytes_max(128).progress_overflow(log.clone());
+    let overflow = cleaned(|it| it.retain_for = Some(Duration::from_secs(604_800)));
+    let builder = |log: &Hooked<MemoryLog>| {
+        site.plain().progress_bytes_max(128).progress_overflow(log.clone())
+    };
     site.isolate(builder(&overflow));
     let warnings = site.runs.warned("overflow log");
     assert!(warnings.len() == 1 && warnings[0].contains("604800s"), "{warnings:?}");
 
-    let error = site.finish(builder(&Cleaned::new(|_| {}))).unwrap_err();
+    let error = site.finish(builder(&cleaned(|_| {}))).unwrap_err();
     assert_eq!((error.kind(), site.runs.warned("overflow log")), (ErrorKind::Mismatch, warnings));
     assert!(!error.to_string().contains("previous settings"), "{error}");
 }

@@ -18,9 +18,9 @@ use super::site::{PARTITION, Site, copy_of, read};
 use crate::common::{long_back_off, ms, run_during};
 use crate::support::{Virtual, round_robin};
 
-/// The fate of a transaction that has outputs.
+/// The outcome of a transaction that has outputs.
 #[derive(Clone, Copy)]
-enum Fate {
+enum Ending {
     Aborted(ErrorKind),
     Unknown { is_stored: bool },
     Hangs,
@@ -28,7 +28,7 @@ enum Fate {
 
 #[derive(Clone, Default)]
 struct Script {
-    fates: Arc<Mutex<VecDeque<Fate>>>,
+    endings: Arc<Mutex<VecDeque<Ending>>>,
     takes: Duration,
     /// Outputs with this payload are refused.
     refuses: Option<&'static str>,
@@ -41,8 +41,8 @@ type Transaction = (u64, Vec<usize>);
 struct Scripted(Script, Virtual, MemoryStore, Vec<Arc<dyn Log>>);
 
 impl Script {
-    fn of(fates: impl IntoIterator<Item = Fate>) -> Self {
-        Self { fates: Arc::new(Mutex::new(fates.into_iter().collect())), ..Self::default() }
+    fn of(endings: impl IntoIterator<Item = Ending>) -> Self {
+        Self { endings: Arc::new(Mutex::new(endings.into_iter().collect())), ..Self::default() }
     }
 
     fn builder(&self, site: &Site) -> ConsumerBuilder {
@@ -75,12 +75,13 @@ impl TransactionalStore for Scripted {
         if let Some(position) = outputs.iter().position(is_refused) {
             return vec![Committed::Refused(vec![(position, error(ErrorKind::TooLarge))])];
         }
-        let fate = if outputs.is_empty() { None } else { script.fates.lock().unwrap().pop_front() };
+        let ending =
+            if outputs.is_empty() { None } else { script.endings.lock().unwrap().pop_front() };
         let unknown = vec![Committed::Unknown(error(ErrorKind::Timeout))];
-        match fate {
-            Some(Fate::Aborted(kind)) => return vec![Committed::Aborted(error(kind))],
-            Some(Fate::Unknown { is_stored: false }) => return unknown,
-            Some(Fate::Hangs) => std::future::pending().await,
+        match ending {
+            Some(Ending::Aborted(kind)) => return vec![Committed::Aborted(error(kind))],
+            Some(Ending::Unknown { is_stored: false }) => return unknown,
+            Some(Ending::Hangs) => std::future::pending().await,
             _ => {}
         }
         let results = store.commit(batch).await.unwrap();
@@ -96,7 +97,7 @@ impl TransactionalStore for Scripted {
                 .unwrap()
                 .push((covered, outputs.iter().map(|it| it.log).collect()));
         }
-        if fate.is_some() { unknown } else { results }
+        if ending.is_some() { unknown } else { results }
     }
 }
 
@@ -127,7 +128,7 @@ fn turns_and_batches_that_end_during_a_transaction_join_the_next_one() {
 #[test]
 fn an_aborted_transaction_is_sent_again_and_no_handler_repeats() {
     let (site, script) =
-        (Site::new(round_robin(9, 900)), Script::of([Fate::Aborted(ErrorKind::Unavailable); 3]));
+        (Site::new(round_robin(9, 900)), Script::of([Ending::Aborted(ErrorKind::Unavailable); 3]));
     assert_eq!(copy_all(&site, script.builder(&site)).unwrap(), 900);
     assert_eq!(site.warned(|it| matches!(it, Warning::CommitFailed { .. })), 1);
     script.assert_balanced();
@@ -137,7 +138,7 @@ fn an_aborted_transaction_is_sent_again_and_no_handler_repeats() {
 #[test]
 fn a_permanent_error_stops_the_consumer_and_no_progress_is_stored_without_its_outputs() {
     let (site, script) =
-        (Site::new(round_robin(9, 900)), Script::of([Fate::Aborted(ErrorKind::Denied); 9]));
+        (Site::new(round_robin(9, 900)), Script::of([Ending::Aborted(ErrorKind::Denied); 9]));
     assert_eq!(copy_all(&site, script.builder(&site)).unwrap_err().kind(), ErrorKind::Denied);
     assert_eq!((site.progress(), site.sent().len()), (procession::Progress::at(Offset::ZERO), 0));
 }
@@ -147,7 +148,7 @@ fn after_an_unknown_outcome_a_new_claim_decides_what_runs_again() {
     // With three records, the transaction is the last one.
     for (records, is_stored) in [(900, true), (900, false), (3, true), (3, false)] {
         let (site, script) =
-            (Site::new(round_robin(9, records)), Script::of([Fate::Unknown { is_stored }]));
+            (Site::new(round_robin(9, records)), Script::of([Ending::Unknown { is_stored }]));
         let runs = copy_all(&site, script.builder(&site)).unwrap();
         assert!(is_stored || runs > records);
         assert_eq!(site.warned(|it| matches!(it, Warning::OutputsDiscarded { .. })), 1);
@@ -250,7 +251,7 @@ fn a_handoff_commits_outputs_with_their_progress_and_repeats_nothing() {
 
 #[test]
 fn a_revocation_does_not_wait_for_a_transaction_and_gets_no_progress_to_commit() {
-    let (site, script) = (Site::new(round_robin(1, 3)), Script::of([Fate::Hangs]));
+    let (site, script) = (Site::new(round_robin(1, 3)), Script::of([Ending::Hangs]));
     let consumer = script.builder(&site).build().unwrap();
     let (handle, run) = (consumer.handle(), consumer.run_local(async |turn| site.copy(&turn)));
     let revoke = async {
@@ -267,9 +268,10 @@ fn a_revocation_does_not_wait_for_a_transaction_and_gets_no_progress_to_commit()
 
 #[test]
 fn a_redrive_is_finished_in_the_transaction_of_its_outputs() {
-    for fate in [Fate::Hangs, Fate::Unknown { is_stored: true }, Fate::Unknown { is_stored: false }]
+    for ending in
+        [Ending::Hangs, Ending::Unknown { is_stored: true }, Ending::Unknown { is_stored: false }]
     {
-        let (site, script) = (Site::new(round_robin(1, 3)), Script::of([fate]));
+        let (site, script) = (Site::new(round_robin(1, 3)), Script::of([ending]));
         let builder = || script.builder(&site).on_exhausted(Policy::park(site.parked.clone()));
         site.finish(builder(), async |_| Err(Failure::permanent("rejected"))).unwrap();
         let letters = Letters::new(site.parked.clone());

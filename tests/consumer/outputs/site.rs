@@ -1,20 +1,18 @@
 //! A source log, an output log with faults, and a membership that shows the consumer's inlet.
 
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::FutureExt;
 use procession::{
     Appending, Batch, Budget, ConsumerBuilder, EVENT_ID_HEADER, Error, ErrorKind, Failure, Inlet,
-    Key, LocalMembership, Log, LogId, Membership, Offset, OffsetStore, OneOrMany, Outcome, Output,
-    Partition, PartitionId, Progress, Receipts, Record, Seat, Stored, Subscription, Summary, Turn,
-    Want, Warning,
+    Key, Log, LogId, Offset, OffsetStore, OneOrMany, Outcome, Output, Partition, PartitionId,
+    Progress, Record, Stored, Summary, Turn, Want, Warning,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::InletSpy;
 
-use crate::support::hooked::Hooked;
+use crate::support::hooked::{Hooked, Unanswered};
 use crate::support::{Virtual, fill};
 
 pub(super) const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
@@ -43,7 +41,7 @@ pub(super) struct Site {
     pub(super) output: Output,
     fault: Arc<Mutex<Fault>>,
     warnings: Arc<Mutex<Vec<Warning>>>,
-    membership: Spy,
+    membership: InletSpy,
 }
 
 impl Site {
@@ -57,7 +55,7 @@ impl Site {
         let current = Arc::clone(&fault);
         let faulty = move |log: &MemoryLog, batch| append(log, batch, *current.lock().unwrap());
         let output = Output::new(Hooked::new(target.clone()).on_append(faulty));
-        let membership = Spy(source.membership(), Arc::default());
+        let membership = InletSpy::new(source.membership());
         Self { world, source, target, parked, output, fault, warnings: Arc::default(), membership }
     }
 
@@ -139,7 +137,7 @@ impl Site {
 
     /// That of the consumer that joined last.
     pub(super) fn inlet(&self) -> Arc<dyn Inlet> {
-        self.membership.1.lock().unwrap().clone().unwrap()
+        self.membership.inlet()
     }
 }
 
@@ -167,7 +165,7 @@ pub(super) fn kind_of(failure: Failure) -> ErrorKind {
 fn append(log: &MemoryLog, batch: Batch, fault: Fault) -> Appending {
     let has = |record: &Record, payload: &str| record.payload().is_some_and(|it| it == payload);
     let (only, kind) = match fault {
-        Fault::Hangs => return Appending::waiting(Arc::new(Never), 0, 0),
+        Fault::Hangs => return Appending::waiting(Arc::new(Unanswered), 0, 0),
         Fault::Down(kind) => (None, kind),
         Fault::Refuses(payload, kind) => (Some(payload), kind),
         Fault::RefusesBatch(payload) if batch.records.iter().any(|it| has(&it.1, payload)) => {
@@ -193,27 +191,4 @@ fn append(log: &MemoryLog, batch: Batch, fault: Fault) -> Appending {
         outcomes.into_iter().next().unwrap()
     };
     Appending::ready(batch.records.into_iter().map(outcome).collect::<OneOrMany<_>>())
-}
-
-struct Never;
-
-impl Receipts for Never {
-    fn poll(&self, _: u32, _: u32, _: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
-        Poll::Pending
-    }
-}
-
-#[derive(Clone)]
-struct Spy(LocalMembership, Arc<Mutex<Option<Arc<dyn Inlet>>>>);
-
-#[async_trait]
-impl Membership for Spy {
-    async fn join(
-        &self,
-        subscription: &Subscription,
-        inlet: Arc<dyn Inlet>,
-    ) -> Result<Box<dyn Seat>, Error> {
-        *self.1.lock().unwrap() = Some(Arc::clone(&inlet));
-        self.0.join(subscription, inlet).await
-    }
 }

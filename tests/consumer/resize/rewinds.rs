@@ -159,37 +159,21 @@ fn a_seek_of_all_partitions_must_not_pass_the_successors_of_what_it_replays() {
 }
 
 /// Grows like a topic with a growth barrier: it lists no resizes.
-struct Topic(MemoryLog);
-
-#[async_trait]
-impl Log for Topic {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        let mut chunks = self.0.read(wants, max).await?;
-        let records = chunks.iter_mut().flat_map(|chunk| &mut chunk.records);
-        records.for_each(|stored| stored.routing = RoutingEpoch::FIRST);
+fn topic(log: &MemoryLog) -> Hooked<MemoryLog> {
+    let topic = Hooked::new(log.clone()).with_growth(Growth::Multiples { original: 1 });
+    topic.on_read(async |log, wants, max| {
+        let mut chunks = log.read(&wants, max).await?;
+        for stored in chunks.iter_mut().flat_map(|chunk| &mut chunk.records) {
+            stored.routing = RoutingEpoch::FIRST;
+        }
         Ok(chunks)
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
-    fn growth(&self) -> Growth {
-        Growth::Multiples { original: 1 }
-    }
+    })
 }
 
 #[test]
 fn a_grown_topic_refuses_to_discard_cursors_from_before_the_growth() {
     let site = isolated(500, 2, tenants);
-    let builder = ConsumerBuilder::new("test", Topic(site.log.clone()), site.log.store());
+    let builder = ConsumerBuilder::new("test", topic(&site.log), site.log.store());
     assert_refused(&site, site.configure(builder));
 }
 
@@ -205,7 +189,7 @@ fn a_grown_topic_refuses_to_seek_a_parent_alone_once_its_successors_have_run() {
     );
     site.world.block_on(site.log.resize(2)).unwrap();
     site.world.block_on(site.send(0..2, 5..10));
-    let offsets = SubscriptionOffsets::new("test", Topic(site.log.clone()), site.log.store());
+    let offsets = SubscriptionOffsets::new("test", topic(&site.log), site.log.store());
     let (all, parent) = (offsets.seek(SeekTo::Earliest), offsets.seek(SeekTo::Earliest));
     let parent = parent.partition(FIRST);
     site.world.block_on(parent.dry_run()).unwrap();

@@ -5,11 +5,12 @@ use std::io::ErrorKind as Io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::executor::block_on;
 use procession_core::*;
+use procession_testkit::wait_until;
 
 use super::support::*;
 use crate::disk::{Clock, Fault, FaultOp, MemoryDisk, RealClock};
@@ -44,14 +45,6 @@ fn numbered(number: usize) -> Record {
 
 fn numbers(log: &FileLog) -> Vec<usize> {
     contents(log, 0).iter().map(|(_, _, payload)| payload.parse().unwrap()).collect()
-}
-
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out");
-        thread::yield_now();
-    }
 }
 
 /// Sends 0, 1, … until this thread finds the writer idle, and runs `hook` during that write. Returns the
@@ -132,7 +125,7 @@ fn a_flushed_blocking_send_is_synced_later_without_another_send() {
     let log = hooked(&disk).durability(Durability::Flushed).open_blocking().unwrap();
     let (last, result) = send_until_inline(&log, || {});
     assert_eq!(result.unwrap().durability, Durability::Flushed);
-    eventually(|| numbers(&log).len() == last + 1);
+    wait_until(|| numbers(&log).len() == last + 1);
 }
 
 #[test]

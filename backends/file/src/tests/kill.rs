@@ -2,14 +2,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use futures::executor::block_on;
 use procession_core::*;
+use procession_testkit::Process;
 
 use super::support::{contents, key, read_from, record};
 use crate::FileLog;
 
+const CHILD_TEST: &str = "tests::kill::child_appends_and_commits_until_it_is_killed";
 const CHILD: &str = "PROCESSION_FILE_KILL_TEST_FOLDER";
 /// Set if the log keeps only what is not finished.
 const RETAIN: &str = "PROCESSION_FILE_KILL_TEST_RETAIN";
@@ -67,13 +69,9 @@ fn a_reader_beside_a_process_that_is_killed_gives_only_what_stays() {
     let reader = FileLog::open(&path).read_only().open_blocking().unwrap();
     let (mut given, mut seen) = (Vec::new(), Version::NEVER);
     for round in 0..4 {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "tests::kill::child_appends_and_commits_until_it_is_killed"])
-            .env(CHILD, &path)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut command = Process::command(CHILD_TEST);
+        command.env(CHILD, &path).stdout(Stdio::null()).stderr(Stdio::null());
+        let child = Process(command.spawn().unwrap());
         let enough = given.len() + 100 + ((seed >> round) % 200) as usize;
         while given.len() < enough {
             seen = block_on(reader.changed(seen)).unwrap();
@@ -86,8 +84,7 @@ fn a_reader_beside_a_process_that_is_killed_gives_only_what_stays() {
                 }
             }
         }
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(child);
     }
     let log = open(&path, false);
     let found: Vec<usize> = contents(&log, 1).iter().map(|(.., payload)| payload.len()).collect();
@@ -128,16 +125,10 @@ fn kill_again_and_again(retain: bool) {
         state =
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let kill_after = (state >> 33) % 300 + 1;
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "tests::kill::child_appends_and_commits_until_it_is_killed"])
-            .arg("--nocapture")
-            .env(CHILD, &path)
-            .envs(retain.then_some((RETAIN, "1")))
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut command = Process::command(CHILD_TEST);
+        command.env(CHILD, &path).envs(retain.then_some((RETAIN, "1"))).stderr(Stdio::null());
+        let mut child = Process::piped(&mut command);
+        let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
         let mut heard = 0;
         for line in lines.map_while(Result::ok) {
             if let Some(next) = line.strip_prefix("committed ") {
@@ -151,10 +142,10 @@ fn kill_again_and_again(retain: bool) {
             }
             heard += 1;
             if heard == kill_after {
-                child.kill().unwrap();
+                child.0.kill().unwrap();
             }
         }
-        child.wait().unwrap();
+        child.0.wait().unwrap();
         assert!(heard >= kill_after, "seed {seed} round {round}: the child ended by itself");
         let log = open(&path, retain);
         assert!(log.recovery().segments_missing.is_empty(), "seed {seed} round {round}");

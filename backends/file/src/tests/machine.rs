@@ -3,13 +3,14 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind as Io, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::*;
+use procession_testkit::Process;
 use tempfile::TempDir;
 
 use super::support::{contents, key, record, send, stored};
@@ -46,26 +47,17 @@ fn child_opens_and_appends_until_its_input_ends() {
     }
 }
 
-/// Another process that tries to open the log, and what it says of it.
+/// Another process that tries to open the log, and what it says of it. Killed when it is dropped.
 struct Other {
-    process: Child,
+    process: Process,
     says: String,
-    /// It ends when this does.
-    _input: ChildStdin,
 }
 
 impl Other {
     fn start(path: &Path) -> Self {
         let name = "tests::machine::child_opens_and_appends_until_its_input_ends";
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", name, "--nocapture"])
-            .env(CHILD, path)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let input = process.stdin.take().unwrap();
-        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let mut process = Process::piped(Process::command(name).env(CHILD, path));
+        let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
         // The harness may print the name of the test in front of it.
         let says = lines
             .find_map(|line| {
@@ -75,13 +67,7 @@ impl Other {
                     .then(|| line[at..].to_owned())
             })
             .unwrap_or_default();
-        Self { process, says, _input: input }
-    }
-
-    /// With `kill -9`.
-    fn kill(mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+        Self { process, says }
     }
 }
 
@@ -92,19 +78,19 @@ fn a_log_open_in_another_process_is_locked_until_that_process_is_gone() {
     let other = Other::start(&path);
     assert_eq!(other.says, "open");
     let Err(error) = options(&path).open_blocking() else {
-        panic!("opened while process {} has it", other.process.id());
+        panic!("opened while {} has it", other.process.name());
     };
     assert_eq!(error.kind(), ErrorKind::Locked);
     assert_eq!(error.path(), Some(&*path));
-    assert!(error.to_string().contains(&format!("process {}", other.process.id())), "{error}");
-    other.kill();
+    assert!(error.to_string().contains(&other.process.name()), "{error}");
+    drop(other);
     // The lock went with the process; nothing has to be cleaned up.
     let log = options(&path).open_blocking().unwrap();
     assert_eq!(contents(&log, 0).len(), 1);
     let other = Other::start(&path);
     let me = format!("process {}", std::process::id());
     assert!(other.says.starts_with("refused ") && other.says.contains(&me), "{}", other.says);
-    other.kill();
+    drop(other);
     stored(&log, 0, "case", "undisturbed");
 }
 
@@ -262,7 +248,7 @@ fn a_killed_log_reopens_on_a_full_file_system() {
     mount.fill();
     let other = Other::start(&path);
     assert_eq!(other.says, "open");
-    other.kill();
+    drop(other);
     // The spare segment takes what recovery has to rewrite.
     let log = options(&path).open_blocking().unwrap();
     assert!(!log.recovery().clean);
@@ -273,7 +259,7 @@ fn a_killed_log_reopens_on_a_full_file_system() {
         mount.fill();
         let other = Other::start(&path);
         assert_eq!(other.says, "open");
-        other.kill();
+        drop(other);
         mount.fill();
         let log = options(&path).open_blocking().unwrap();
         assert_eq!(contents(&log, 0).len(), records);

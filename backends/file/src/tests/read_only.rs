@@ -4,12 +4,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use procession_core::*;
+use procession_testkit::wait_until;
 
 use super::support::*;
 use crate::api::parts::Parts;
@@ -444,15 +444,16 @@ fn the_last_record_is_proven_while_the_log_is_quiet_however_full_its_segment_is(
 }
 
 #[test]
-fn a_disk_that_cannot_be_watched_is_looked_at_now_and_then() {
+fn a_disk_that_cannot_be_watched_is_polled() {
     let disk = MemoryDisk::new();
     let log = open(&disk);
+    assert!(disk.watch(Path::new(FOLDER)).is_err());
     let reader = options(&disk).read_only().open_blocking().unwrap();
-    stored(&log, 0, "case", "x");
-    catch_up(&log, &reader);
-    let quick = crate::disk::TimedWatch::default();
-    crate::disk::Watch::wake(&quick);
-    crate::disk::Watch::wait(&quick, Some(Duration::from_secs(3600)));
+    // The reader's first poll can find the first record, but only a later one can find the second.
+    for end in [1, 2] {
+        stored(&log, 0, "case", "x");
+        wait_until(|| block_on(reader.ends(Position::End)).unwrap()[0] == Offset::new(end));
+    }
 }
 
 #[test]

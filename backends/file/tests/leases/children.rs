@@ -5,28 +5,20 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::Handle;
 use procession_file::leases::LeaseWorker;
+use procession_testkit::Process;
+pub(crate) use procession_testkit::wait_until;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const FOLDER: &str = "PROCESSION_TEST_LEASES";
 
-#[track_caller]
-pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "the condition was not reached");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// The folder that the parent passed to [`Process::start`].
+/// The folder that the parent passed to [`start_child`].
 pub(crate) fn folder_from_parent() -> Option<PathBuf> {
     std::env::var_os(FOLDER).map(PathBuf::from)
 }
@@ -47,31 +39,9 @@ fn child_works() {
     block_on(run).unwrap();
 }
 
-/// A test of this binary in another process, which is killed on drop.
-pub(crate) struct Process(Child);
-
-impl Process {
-    pub(crate) fn start(test: &str, folder: &Path) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", test, "--nocapture"]).env(FOLDER, folder);
-        Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
-    }
-
-    pub(crate) fn name(&self) -> String {
-        format!("process {}", self.0.id())
-    }
-
-    pub(crate) fn signal(&self, name: &str) {
-        let script = format!("kill -{name} {}", self.0.id());
-        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs a test of this binary in another process.
+pub(crate) fn start_child(test: &str, folder: &Path) -> Process {
+    Process::piped(Process::command(test).env(FOLDER, folder))
 }
 
 /// A turn that a worker has started.
@@ -96,7 +66,7 @@ impl Workers {
     pub(crate) fn start(folder: &Path, count: usize) -> Self {
         let (sender, started) = channel();
         let start = |worker| {
-            let mut process = Process::start("children::child_works", folder);
+            let mut process = start_child("children::child_works", folder);
             let (sender, output) = (sender.clone(), process.0.stdout.take().unwrap());
             thread::spawn(move || {
                 for line in BufReader::new(output).lines().map_while(Result::ok) {

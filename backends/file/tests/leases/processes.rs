@@ -67,10 +67,10 @@ fn workers_return_after_the_consumer_is_killed_and_their_tokens_keep_growing() {
     block_on(site.log.clone().close()).unwrap();
     // The worker starts first, and later finds a stale socket.
     let mut workers = Workers::start(&site.folder, 1);
-    let consumer = Process::start("processes::child_serves", &site.folder);
+    let consumer = start_child("processes::child_serves", &site.folder);
     let before = workers.next();
     drop(consumer);
-    let _consumer = Process::start("processes::child_serves", &site.folder);
+    let _consumer = start_child("processes::child_serves", &site.folder);
     // This result is for the old server, and does not count.
     workers.finish(&before);
     let again = workers.next();
@@ -84,7 +84,7 @@ fn a_worker_cancels_its_handler_when_the_consumer_is_suspended() {
     let site = Site::new([("a", "0")]);
     block_on(site.log.clone().close()).unwrap();
     let (consumer, worker) =
-        (Process::start("processes::child_serves", &site.folder), site.worker(|it| it));
+        (start_child("processes::child_serves", &site.folder), site.worker(|it| it));
     let reply = worker.expect("0", 1);
     consumer.signal("STOP");
     wait_until(|| reply.is_canceled());

@@ -2,10 +2,12 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{self, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
+
+use procession_testkit::Process;
 
 use super::support::{GatedDisk, Running, eventually, options, send_all};
 
@@ -50,8 +52,9 @@ fn child_shares_a_log() {
     member.map(Running::stop);
 }
 
+/// Killed when it is dropped.
 pub(super) struct Child {
-    process: process::Child,
+    process: Process,
     lines: Arc<Mutex<Vec<String>>>,
     commands: usize,
 }
@@ -66,16 +69,11 @@ impl Child {
 
     /// The process ends after `steps` changes to the disk.
     pub(super) fn spawn(path: &Path, lease: Duration, steps: u64) -> Self {
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "socket::tests::child::child_shares_a_log", "--nocapture"])
-            .env(FOLDER, path)
-            .env(SETTINGS, format!("{} {steps}", lease.as_millis()))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Process::command("socket::tests::child::child_shares_a_log");
+        command.env(FOLDER, path).env(SETTINGS, format!("{} {steps}", lease.as_millis()));
+        let mut process = Process::piped(&mut command);
         let (output, lines) =
-            (BufReader::new(process.stdout.take().unwrap()), Arc::<Mutex<Vec<_>>>::default());
+            (BufReader::new(process.0.stdout.take().unwrap()), Arc::<Mutex<Vec<_>>>::default());
         let read = Arc::clone(&lines);
         thread::spawn(move || {
             output.lines().for_each(|line| read.lock().unwrap().push(line.unwrap()));
@@ -84,7 +82,7 @@ impl Child {
     }
 
     pub(super) fn id(&self) -> u32 {
-        self.process.id()
+        self.process.0.id()
     }
 
     /// Waits until the log is open, and returns whether that made the process the primary.
@@ -95,7 +93,7 @@ impl Child {
 
     pub(super) fn begin(&mut self, command: &str) {
         self.commands += 1;
-        writeln!(self.process.stdin.as_mut().unwrap(), "{command}").unwrap();
+        writeln!(self.process.0.stdin.as_mut().unwrap(), "{command}").unwrap();
     }
 
     #[track_caller]
@@ -115,7 +113,7 @@ impl Child {
 
     /// Returns once all threads have stopped.
     pub(super) fn stop(&self) {
-        self.signal("STOP");
+        self.process.signal("STOP");
         let ps = || Command::new("ps").args(["-o", "stat=", "-p", &self.id().to_string()]).output();
         let stat = |task: std::fs::DirEntry| {
             std::fs::read_to_string(task.path().join("stat")).unwrap_or_default()
@@ -127,18 +125,18 @@ impl Child {
     }
 
     pub(super) fn resume(&self) {
-        self.signal("CONT");
+        self.process.signal("CONT");
     }
 
     /// Waits for the exit code.
     pub(super) fn ended(mut self) -> Option<i32> {
-        eventually(|| self.process.try_wait().unwrap().is_some());
-        self.process.wait().unwrap().code()
+        eventually(|| self.process.0.try_wait().unwrap().is_some());
+        self.process.0.wait().unwrap().code()
     }
 
     /// Makes it close the log and exit.
     pub(super) fn close(mut self) {
-        drop(self.process.stdin.take());
+        drop(self.process.0.stdin.take());
         assert_eq!(self.ended(), Some(0));
     }
 
@@ -149,18 +147,5 @@ impl Child {
             .iter()
             .filter_map(|line| Some(line.strip_prefix(prefix)?.to_owned()))
             .collect()
-    }
-
-    fn signal(&self, name: &str) {
-        let script = format!("kill -{name} {}", self.id());
-        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
-    }
-}
-
-impl Drop for Child {
-    /// Sends SIGKILL.
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::*;
+pub(super) use procession_testkit::wait_until as eventually;
 use tempfile::TempDir;
 
 use crate::disk::{Disk, DiskFile, Kind, RealDisk};
@@ -67,15 +67,6 @@ pub(super) fn contents(log: &impl Log) -> Vec<usize> {
 #[track_caller]
 pub(super) fn assert_error(error: &Error, kind: ErrorKind, text: &str) {
     assert!(error.kind() == kind && error.to_string().contains(text), "{error:?}");
-}
-
-#[track_caller]
-pub(super) fn eventually(mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(50);
-    while !holds() {
-        assert!(Instant::now() < deadline, "the condition never held");
-        thread::sleep(Duration::from_millis(2));
-    }
 }
 
 /// Record `number` of the ten keys that start with `prefix`.

@@ -2,7 +2,6 @@
 #![cfg(unix)]
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
 
 use super::*;
 use crate::support::Process;
@@ -34,16 +33,15 @@ async fn a_frozen_member_loses_its_partitions_and_repeats_nothing_when_it_contin
     let log = open(&db.pool, SHORT_LEASE).await;
     let heir = Member::start(&log);
     heir.owns(PARTITIONS).await;
-    let mut child = Process::command("members::frozen::child_consumes");
-    child.env(URL, &db.url);
-    let mut child = Process(child.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut command = Process::command("members::frozen::child_consumes");
+    let mut child = Process::piped(command.env(URL, &db.url));
     let reclaimed = "SELECT count(*) FROM procession_log_progress WHERE epoch > 1";
     eventually("the child claims", async || number(&db.pool, reclaimed).await == 2).await;
 
-    signal(&child, "STOP");
+    child.signal("STOP");
     send(&log, 0..40).await;
     committed(&log).await;
-    signal(&child, "CONT");
+    child.signal("CONT");
     heir.owns(2).await;
     assert_once(std::slice::from_ref(&heir), 40);
     heir.stop().await;
@@ -57,9 +55,4 @@ async fn a_frozen_member_loses_its_partitions_and_repeats_nothing_when_it_contin
     turns.sort_unstable();
     assert_eq!(turns, (40..80).collect::<Vec<_>>());
     assert!(child.0.wait().unwrap().success());
-}
-
-fn signal(process: &Process, name: &str) {
-    let kill = format!("kill -{name} {}", process.0.id());
-    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
 }

@@ -1,7 +1,6 @@
 //! A new, empty database for each test.
 
 mod guide;
-mod process;
 mod proxy;
 mod records;
 mod released;
@@ -10,11 +9,11 @@ mod server;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+pub(crate) use procession_testkit::Process;
 use sqlx::{AssertSqlSafe, Connection, PgConnection, PgPool};
 use tokio::runtime::Runtime;
 
 pub(crate) use self::guide::guide;
-pub(crate) use self::process::Process;
 pub(crate) use self::proxy::Proxy;
 pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all, send_numbered};
 pub(crate) use self::released::{create_released, prepare_log};

@@ -1,16 +1,12 @@
 //! Logs whose keys have moved between partitions.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use async_trait::async_trait;
-use procession_core::{
-    Appending, Batch, Budget, Chunk, EVENT_ID_HEADER, Error, Growth, Log, LogInfo, Offset, Policy,
-    Position, Record, Version, Want,
-};
+use procession_core::{EVENT_ID_HEADER, Growth, Log, Policy, Record};
 use procession_memory::MemoryLog;
 use procession_sql::{DifferenceKind, Reconcile};
+use procession_testkit::hooked::Hooked;
 
 use super::fixtures::*;
 
@@ -20,36 +16,6 @@ fn moving(log: &MemoryLog, id: &str) -> Record {
         |key: &String| log.info().router.route(key.as_bytes(), NonZeroU32::new(2).unwrap()) == 1;
     let key = (0..).map(|n| format!("k{n}")).find(moves).unwrap();
     Record::new(key, id.to_owned()).with_header(EVENT_ID_HEADER, id)
-}
-
-/// Lists no resizes, like a Kafka topic.
-struct Topic(MemoryLog, Growth);
-
-#[async_trait]
-impl Log for Topic {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-
-    fn growth(&self) -> Growth {
-        self.1
-    }
-
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
 }
 
 crate::on_each_database! {
@@ -86,7 +52,9 @@ crate::on_each_database! {
                 send(&log, [moving(&log, "2"), moving(&log, "1")]).await;
                 drain(&inbox, once(&log)).await;
                 for growth in [Growth::Unordered, Growth::Multiples { original: 1 }] {
-                    let (topic, store, mut found) = (Topic(log.clone(), growth), log.store(), Vec::new());
+                    // It lists no resizes, like a Kafka topic.
+                    let topic = Hooked::new(log.clone()).with_growth(growth);
+                    let (store, mut found) = (log.store(), Vec::new());
                     let summary = Reconcile::new(&inbox, "s").run(&topic, &store, |it| found.push(it.to_string())).await.unwrap();
                     assert_eq!((summary.applied, summary.duplicates, summary.differences), (2, 1, u64::from(skips)), "{found:?}");
                     let overtook = format!("applied before partition {}, offset 0", old - 1);

@@ -5,12 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use procession_core::{
-    Appending, Batch, Budget, Chunk, Error, ErrorKind, Growth, Log, LogInfo, Offset, Position,
-    Version, Want,
-};
+use procession_core::{ErrorKind, Growth, Log};
 use procession_memory::MemoryLog;
+use procession_testkit::hooked::{Call, Hooked};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -18,38 +15,22 @@ use tokio::task::spawn_blocking;
 use super::logs::*;
 
 /// Like a Kafka topic that has grown from one partition, it learns its count when it is asked for its ends.
-struct Grown(MemoryLog, AtomicBool);
-
-#[async_trait]
-impl Log for Grown {
-    fn info(&self) -> Arc<LogInfo> {
-        let mut info = self.0.info();
-        if !self.1.load(Ordering::SeqCst) {
-            Arc::make_mut(&mut info).partitions = NonZeroU32::MIN;
-        }
-        info
-    }
-
-    fn growth(&self) -> Growth {
-        Growth::Unordered
-    }
-
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.1.store(true, Ordering::SeqCst);
-        self.0.ends(at).await
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+fn grown(log: &MemoryLog, is_current: bool) -> Hooked<MemoryLog> {
+    let is_current = Arc::new(AtomicBool::new(is_current));
+    let was_asked = Arc::clone(&is_current);
+    Hooked::new(log.clone())
+        .with_growth(Growth::Unordered)
+        .on_info(move |log| {
+            let mut info = log.info();
+            if !is_current.load(Ordering::SeqCst) {
+                Arc::make_mut(&mut info).partitions = NonZeroU32::MIN;
+            }
+            info
+        })
+        .before(Call::Ends, async move || {
+            was_asked.store(true, Ordering::SeqCst);
+            Ok(())
+        })
 }
 
 crate::on_each_database! {
@@ -59,7 +40,7 @@ crate::on_each_database! {
             let outbox = orders(&db.pool).await;
             for is_current in [true, false] {
                 commit(&outbox, &db.pool, numbered(20, 1)).await;
-                outbox.relay(db.pool.clone(), Grown(log.clone(), is_current.into())).drain().await.unwrap();
+                outbox.relay(db.pool.clone(), grown(&log, is_current)).drain().await.unwrap();
             }
             assert_eq!(check_order(&log).await, (40, 0));
         }

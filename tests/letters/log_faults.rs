@@ -10,9 +10,9 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 
+use crate::faulty_logs::{FaultyLog, log_that_refuses_once, silent_log, size_limited_log};
 use crate::shop::{Shop, beside, ms, refusals};
 use crate::support::{Virtual, fill};
-use crate::troubled::{Moody, holey_log, narrow_log, silent_log};
 
 /// The groups whose letters go where nobody answers, and the others.
 fn silent_and_others(shop: &Shop) -> (Vec<&'static str>, Vec<&'static str>) {
@@ -88,7 +88,7 @@ fn a_run_ends_though_the_log_of_letters_does_not_answer() {
 
 #[test]
 fn a_full_log_of_letters_keeps_one_group_waiting_and_takes_its_record_when_there_is_room() {
-    let (shop, dead) = (Shop::new(&["a:1"]), Moody::new());
+    let (shop, dead) = (Shop::new(&["a:1"]), FaultyLog::new());
     beside(&shop, shop.builder(Policy::dead_letter(dead.clone())), |shop, handle| async move {
         // The claims are there by then.
         shop.world.sleep(ms(1)).await;
@@ -120,7 +120,7 @@ fn written(shop: &Shop, log: &MemoryLog) -> usize {
 #[test]
 fn a_letter_is_looked_for_before_it_is_written_again() {
     for trouble in [ErrorKind::Unknown, ErrorKind::Repeated] {
-        let (shop, parked) = (Shop::new(&["a:0"]), Moody::new());
+        let (shop, parked) = (Shop::new(&["a:0"]), FaultyLog::new());
         let log = parked.log.clone();
         beside(&shop, shop.builder(Policy::park(parked.clone())), |shop, handle| async move {
             // The claims are there by then.
@@ -148,7 +148,7 @@ fn a_letter_is_looked_for_before_it_is_written_again() {
 /// one more of its records became a letter.
 #[test]
 fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
-    let (shop, parked) = (Shop::new(&["a:0"]), Moody::new());
+    let (shop, parked) = (Shop::new(&["a:0"]), FaultyLog::new());
     shop.run(Policy::park(parked.clone())).unwrap();
     let log = parked.log.clone();
     beside(&shop, shop.builder(Policy::park(parked.clone())), |shop, handle| async move {
@@ -172,7 +172,7 @@ fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
 /// As above, and it is ordered back before the log has found out that it does not know.
 #[test]
 fn an_order_that_comes_while_a_letter_is_under_way_is_obeyed_whatever_becomes_of_it() {
-    let (shop, mut parked) = (Shop::new(&["a:0"]), Moody::new());
+    let (shop, mut parked) = (Shop::new(&["a:0"]), FaultyLog::new());
     shop.run(Policy::park(parked.clone())).unwrap();
     let log = parked.log.clone();
     parked.slow = Some(shop.world.clone());
@@ -199,7 +199,7 @@ fn a_record_that_is_too_large_for_a_letter_stays_and_so_does_what_is_behind_it()
     let big = "9".repeat(2_000);
     let records = [big.clone(), "4".to_owned()].map(|payload| ("a".to_owned(), payload));
     shop.world.block_on(fill(shop.log.clone(), records));
-    let parked = narrow_log(Arc::new(1_000.into()));
+    let parked = size_limited_log(Arc::new(1_000.into()));
     let run = || shop.run(Policy::park(parked.clone())).unwrap();
     run();
     run();
@@ -214,7 +214,7 @@ fn a_record_that_is_too_large_for_a_letter_stays_and_so_does_what_is_behind_it()
 fn a_group_with_a_record_that_was_too_large_is_tried_again_when_it_is_released() {
     let shop = Shop::new(&["a:0"]);
     let limit = Arc::new(AtomicUsize::new(1_000));
-    let parked = narrow_log(Arc::clone(&limit));
+    let parked = size_limited_log(Arc::clone(&limit));
     shop.world.block_on(fill(shop.log.clone(), [("a".to_owned(), "9".repeat(2_000))]));
     let log = parked.inner.clone();
     beside(&shop, shop.builder(Policy::park(parked)), |shop, handle| async move {
@@ -236,7 +236,7 @@ fn a_letter_counts_for_nothing_without_the_one_before_it() {
     for end in [500, 5_000] {
         let mut shop = Shop::new(&["a:0"]);
         let has_refused = Arc::new(AtomicBool::new(false));
-        let parked = Arc::new(holey_log(Arc::clone(&has_refused)));
+        let parked = Arc::new(log_that_refuses_once(Arc::clone(&has_refused)));
         let (own, log) = (shop.clone(), parked.inner.clone());
         let policy = Policy::park(Arc::clone(&parked));
         let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
@@ -256,7 +256,7 @@ fn a_letter_counts_for_nothing_without_the_one_before_it() {
 
 #[test]
 fn what_fails_again_is_remembered_though_the_log_was_full_just_then() {
-    let (shop, parked) = (Shop::new(&["a:0"]), Moody::new());
+    let (shop, parked) = (Shop::new(&["a:0"]), FaultyLog::new());
     shop.run(Policy::park(parked.clone())).unwrap();
     let log = parked.log.clone();
     beside(&shop, shop.builder(Policy::park(parked.clone())), |shop, handle| async move {
@@ -279,7 +279,7 @@ fn what_fails_again_is_remembered_though_the_log_was_full_just_then() {
 
 #[test]
 fn nothing_of_a_partition_runs_before_its_log_of_letters_has_answered() {
-    let (shop, parked) = (Shop::new(&["a:1"]), Moody::new());
+    let (shop, parked) = (Shop::new(&["a:1"]), FaultyLog::new());
     shop.run(Policy::park(parked.clone())).unwrap();
     shop.mend();
     shop.send(3..4);
@@ -300,7 +300,7 @@ fn a_group_whose_record_is_too_large_to_dead_letter_counts_as_blocked() {
     let big = "9".repeat(900);
     let shop = Shop::new(&[&format!("a:{big}")]);
     shop.world.block_on(fill(shop.log.clone(), [("a".to_owned(), big)]));
-    let dead = narrow_log(Arc::new(1_000.into()));
+    let dead = size_limited_log(Arc::new(1_000.into()));
     let summary = shop.run(Policy::dead_letter(dead)).unwrap();
     assert_eq!((summary.records_dead, summary.groups_blocked), (0, 1));
 }

@@ -1,4 +1,4 @@
-//! Logs that are full, silent, slow, or not sure.
+//! Logs that are full, unresponsive or slow, or whose appends have an unknown outcome.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use procession_memory::MemoryLog;
 
 use crate::shop::ms;
 use crate::support::Virtual;
-use crate::support::hooked::{Call, Hooked};
+use crate::support::hooked::{Call, Hooked, Unanswered};
 
 /// A log that takes its time to say where it ends, and to be read.
 pub(crate) fn slow_log(world: &Virtual, log: MemoryLog) -> Hooked<MemoryLog> {
@@ -28,55 +28,47 @@ pub(crate) fn silent_log(log: MemoryLog, is_silent: Arc<AtomicBool>) -> Hooked<M
     Hooked::new(log).on_append(move |log, batch| {
         let to_first = batch.records.as_slice().iter().any(|(partition, _)| partition.get() == 0);
         match to_first && is_silent.load(Ordering::SeqCst) {
-            true => Appending::waiting(Arc::new(Never), 0, 1),
+            true => Appending::waiting(Arc::new(Unanswered), 0, 1),
             false => log.append(batch),
         }
     })
 }
 
-pub(crate) struct Never;
-
-impl Receipts for Never {
-    fn poll(&self, _: u32, _: u32, _: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
-        Poll::Pending
-    }
-}
-
-/// A log that is well, takes nothing, does not answer, or takes everything and does not say so.
+/// Fails with the kind that is set. With `Unknown` and `Repeated`, an append is stored all the same.
 #[derive(Clone)]
-pub(crate) struct Moody {
+pub(crate) struct FaultyLog {
     pub log: MemoryLog,
-    pub trouble: Arc<Mutex<Option<ErrorKind>>>,
+    pub fault: Arc<Mutex<Option<ErrorKind>>>,
     /// It takes 100 ms to find out that it does not know.
     pub slow: Option<Virtual>,
 }
 
-impl Moody {
+impl FaultyLog {
     pub(crate) fn new() -> Self {
-        Self { log: MemoryLog::new(1), trouble: Arc::default(), slow: None }
+        Self { log: MemoryLog::new(1), fault: Arc::default(), slow: None }
     }
 
-    pub(crate) fn set(&self, trouble: Option<ErrorKind>) {
-        *self.trouble.lock().unwrap() = trouble;
+    pub(crate) fn set(&self, fault: Option<ErrorKind>) {
+        *self.fault.lock().unwrap() = fault;
     }
 
-    pub(crate) fn trouble(&self) -> Option<Error> {
-        self.trouble.lock().unwrap().map(|kind| Error::new(kind, "ask the log"))
+    pub(crate) fn fault(&self) -> Option<Error> {
+        self.fault.lock().unwrap().map(|kind| Error::new(kind, "ask the log"))
     }
 
     pub(crate) fn answers(&self) -> Result<(), Error> {
         let can_be_read = [ErrorKind::Full, ErrorKind::Unknown, ErrorKind::Repeated];
-        self.trouble().filter(|error| !can_be_read.contains(&error.kind())).map_or(Ok(()), Err)
+        self.fault().filter(|error| !can_be_read.contains(&error.kind())).map_or(Ok(()), Err)
     }
 }
 
 #[async_trait]
-impl Log for Moody {
+impl Log for FaultyLog {
     fn info(&self) -> Arc<LogInfo> {
         self.log.info()
     }
     fn append(&self, batch: Batch) -> Appending {
-        let Some(error) = self.trouble() else { return self.log.append(batch) };
+        let Some(error) = self.fault() else { return self.log.append(batch) };
         let takes = [ErrorKind::Unknown, ErrorKind::Repeated].contains(&error.kind());
         let records: Vec<_> = batch.records.into_iter().collect();
         if takes {
@@ -125,7 +117,7 @@ impl Receipts for Late {
 }
 
 /// A log that takes no record of more bytes, and those behind it all the same.
-pub(crate) fn narrow_log(bytes_max: Arc<AtomicUsize>) -> Hooked<MemoryLog> {
+pub(crate) fn size_limited_log(bytes_max: Arc<AtomicUsize>) -> Hooked<MemoryLog> {
     let limit = move || bytes_max.load(Ordering::SeqCst);
     let shown = limit.clone();
     Hooked::new(MemoryLog::new(1))
@@ -145,7 +137,7 @@ pub(crate) fn narrow_log(bytes_max: Arc<AtomicUsize>) -> Hooked<MemoryLog> {
 }
 
 /// A log that once takes what is behind a record, and not that one.
-pub(crate) fn holey_log(has_refused: Arc<AtomicBool>) -> Hooked<MemoryLog> {
+pub(crate) fn log_that_refuses_once(has_refused: Arc<AtomicBool>) -> Hooked<MemoryLog> {
     Hooked::new(MemoryLog::new(1)).on_append(move |log, batch| {
         let mut records: Vec<_> = batch.records.into_iter().collect();
         if records.len() < 2 || has_refused.swap(true, Ordering::SeqCst) {

@@ -1,4 +1,4 @@
-//! Attacks on what members, streams and hooks promise: each of these was false once.
+//! Edge cases of members, streams and hooks.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,15 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{Either, join, select};
 use procession::{
     Bare, Commit, Committed, ConsumerBuilder, Deliveries, Delivery, Epoch, Error, ErrorKind, Event,
-    Inlet, Key, LocalMembership, Log, LogId, Membership, Offset, OffsetStore, Partition,
-    PartitionId, Seat, Subscription, Turn,
+    Key, LocalMembership, Log, LogId, Offset, OffsetStore, Partition, PartitionId, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::InletSpy;
 
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin, yield_once};
@@ -218,22 +217,6 @@ fn a_blocking_handler_may_wait_for_futures_on_its_own_thread() {
     assert_eq!((summary.records_done, summary.turns_panicked), (30, 0));
 }
 
-/// The members of one process, and a way to tell the last one that joined something else.
-#[derive(Default)]
-struct Tapped(LocalMembership, Mutex<Option<Arc<dyn Inlet>>>);
-
-#[async_trait]
-impl Membership for Tapped {
-    async fn join(
-        &self,
-        subscription: &Subscription,
-        inlet: Arc<dyn Inlet>,
-    ) -> Result<Box<dyn Seat>, Error> {
-        *self.1.lock().unwrap() = Some(Arc::clone(&inlet));
-        self.0.join(subscription, inlet).await
-    }
-}
-
 /// Goal: who was told that a partition is lost goes on with the others. Method: it is lost while a
 /// commit is on its way, which the store then refuses for that partition.
 #[test]
@@ -257,9 +240,9 @@ fn a_commit_refused_for_a_partition_that_was_lost_meanwhile_ends_nothing() {
             Ok(answers)
         })
     });
-    let tapped = Arc::new(Tapped::default());
+    let spy = InletSpy::default();
     let consumer = ConsumerBuilder::new("test", filled(2, 8, 80), store)
-        .membership(Arc::clone(&tapped))
+        .membership(spy.clone())
         .runtime(world.clone())
         .build()
         .unwrap();
@@ -269,7 +252,7 @@ fn a_commit_refused_for_a_partition_that_was_lost_meanwhile_ends_nothing() {
             while commits.load(Ordering::SeqCst) == 0 {
                 yield_once().await;
             }
-            let inlet = tapped.1.lock().unwrap().take().unwrap();
+            let inlet = spy.inlet();
             let lost = PartitionId::new(LogId::new(0), Partition::new(0));
             inlet.event(Event::Lost(vec![lost]));
             gate.store(true, Ordering::SeqCst);
@@ -291,9 +274,9 @@ fn a_claim_that_had_no_answer_is_given_up_with_its_partition() {
     let store =
         Hooked::new(shared.clone())
             .fail_if(Call::Claim, ErrorKind::Unavailable, move || is_away.load(Ordering::SeqCst));
-    let tapped = Arc::new(Tapped::default());
+    let spy = InletSpy::default();
     let consumer = ConsumerBuilder::new("test", log.clone(), store)
-        .membership(Arc::clone(&tapped))
+        .membership(spy.clone())
         .runtime(world.clone())
         .build()
         .unwrap();
@@ -301,7 +284,7 @@ fn a_claim_that_had_no_answer_is_given_up_with_its_partition() {
     world.block_on(async {
         let other = async {
             world.sleep(ms(100)).await;
-            let inlet = tapped.1.lock().unwrap().take().unwrap();
+            let inlet = spy.inlet();
             let partition = Partition::new(0);
             inlet.event(Event::Lost(vec![PartitionId::new(LogId::new(0), partition)]));
             away.store(false, Ordering::SeqCst);
@@ -331,9 +314,9 @@ fn a_commit_that_fails_in_the_hands_of_another_member_is_made_again() {
         clock.sleep(ms(500)).await;
         Err(Error::new(ErrorKind::Full, "commit"))
     });
-    let (log, tapped) = (filled(1, 1, 1), Arc::new(Tapped::default()));
+    let (log, spy) = (filled(1, 1, 1), InletSpy::default());
     let consumer = ConsumerBuilder::new("test", log.clone(), store)
-        .membership(Arc::clone(&tapped))
+        .membership(spy.clone())
         .runtime(world.clone())
         .commit_every(ms(100))
         .build()
@@ -348,7 +331,7 @@ fn a_commit_that_fails_in_the_hands_of_another_member_is_made_again() {
             }
             world.sleep(ms(10)).await;
             let commits = handle.counts().commits;
-            let inlet = tapped.1.lock().unwrap().take().unwrap();
+            let inlet = spy.inlet();
             full.store(true, Ordering::SeqCst);
             assert_eq!(inlet.settle(&[]).await.unwrap_err().kind(), ErrorKind::Full);
             full.store(false, Ordering::SeqCst);

@@ -1,16 +1,16 @@
 //! A log or an offset store whose calls a test can delay, fail or replace.
 
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use procession::{
-    Appending, Batch, BoxFuture, Budget, Chunk, Commit, Committed, Epoch, Error, ErrorKind, Key,
-    Log, LogInfo, Offset, OffsetStore, Position, Progress, Version, Want,
+use procession_core::{
+    Appending, Batch, BoxFuture, Budget, Chunk, CleanupPolicy, Commit, Committed, Epoch, Error,
+    ErrorKind, Growth, Key, Log, LogInfo, Offset, OffsetStore, OneOrMany, Outcome, Position,
+    Progress, Receipts, Runtime, Version, Want,
 };
-
-use super::Virtual;
 
 /// Forwards only the required methods of `Log` and `OffsetStore`; the others keep their defaults.
 ///
@@ -19,6 +19,8 @@ use super::Virtual;
 #[derive(Clone)]
 pub struct Hooked<T> {
     pub inner: T,
+    cleanup_policy: CleanupPolicy,
+    growth: Growth,
     before: Vec<(Call, Arc<Hook<(), ()>>)>,
     info: Option<Arc<InfoHook<T>>>,
     append: Option<Arc<AppendHook<T>>>,
@@ -57,7 +59,29 @@ impl<R, F: Future<Output = Result<R, Error>> + Send + 'static> Returns<R> for F 
 impl<T: Shared> Hooked<T> {
     pub fn new(inner: T) -> Self {
         let (info, append, read, ends, changed, claim, commit) = Default::default();
-        Self { inner, before: Vec::new(), info, append, read, ends, changed, claim, commit }
+        let (cleanup_policy, growth, before) =
+            (CleanupPolicy::default(), Growth::Coordinated, Vec::new());
+        Self {
+            inner,
+            cleanup_policy,
+            growth,
+            before,
+            info,
+            append,
+            read,
+            ends,
+            changed,
+            claim,
+            commit,
+        }
+    }
+
+    pub fn with_cleanup_policy(self, cleanup_policy: CleanupPolicy) -> Self {
+        Self { cleanup_policy, ..self }
+    }
+
+    pub fn with_growth(self, growth: Growth) -> Self {
+        Self { growth, ..self }
     }
 
     /// An error of the hook is the result of the call.
@@ -67,10 +91,11 @@ impl<T: Shared> Hooked<T> {
         self
     }
 
-    pub fn delay(self, call: Call, world: &Virtual, by: Duration) -> Self {
-        let world = world.clone();
+    pub fn delay(self, call: Call, runtime: &(impl Runtime + Shared), by: Duration) -> Self {
+        let runtime = runtime.clone();
         self.before(call, async move || {
-            world.sleep(by).await;
+            let (mut timer, at) = (runtime.timer(), runtime.now() + by);
+            poll_fn(|cx| timer.poll_at(at, cx)).await;
             Ok(())
         })
     }
@@ -147,6 +172,14 @@ impl<T: Log + Shared> Log for Hooked<T> {
         self.info.as_ref().map_or_else(|| self.inner.info(), |hook| hook(&self.inner))
     }
 
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        self.cleanup_policy
+    }
+
+    fn growth(&self) -> Growth {
+        self.growth
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         let Some(hook) = &self.append else { return self.inner.append(batch) };
         hook(&self.inner, batch)
@@ -196,5 +229,14 @@ impl<T: OffsetStore + Shared> OffsetStore for Hooked<T> {
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         self.inner.forget(key).await
+    }
+}
+
+/// The receipts of an append that is never answered.
+pub struct Unanswered;
+
+impl Receipts for Unanswered {
+    fn poll(&self, _: u32, _: u32, _: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
+        Poll::Pending
     }
 }
