@@ -26,6 +26,17 @@ impl OffsetSet {
         self.0.insert(from, to);
     }
 
+    /// Drops the ranges that end at or below `at`.
+    pub(super) fn drop_below(&mut self, at: Offset) {
+        while self.0.first_key_value().is_some_and(|(_, end)| *end <= at) {
+            self.0.pop_first();
+        }
+    }
+
+    pub(super) fn end(&self) -> Option<Offset> {
+        self.0.last_key_value().map(|(_, end)| *end)
+    }
+
     pub(crate) fn contains(&self, at: Offset) -> bool {
         self.0.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
     }

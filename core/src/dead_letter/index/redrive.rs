@@ -277,4 +277,18 @@ impl PartitionIndex {
             }
         }
     }
+
+    /// Merges what lies below the oldest unfinished letter into one finished range. Other records separate the letters
+    /// in the log, so each redrive would otherwise leave its ranges for as long as the claim lasts.
+    ///
+    /// Call it only while no write is unfinished, because such a letter may be [added](Self::add) below.
+    pub(crate) fn compact(&mut self) {
+        let Some(end) = self.finished.end() else { return };
+        let below = self.bounds().0.any.unwrap_or(end);
+        if below > Offset::ZERO {
+            self.finished.add(Offset::ZERO, below);
+            self.repeats.drop_below(below);
+            self.added.drop_below(below);
+        }
+    }
 }

@@ -803,3 +803,27 @@ fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
         assert_eq!(next.is_redriving(&group("a")), resumes);
     }
 }
+
+#[test]
+fn redrives_of_ever_new_groups_leave_no_ranges_behind() {
+    let mut log = Fixture::new();
+    let name = |number: u32| format!("key-{number}");
+    // Source offsets ascend, and one group is always parked.
+    let park = |log: &mut Fixture, number: u32| {
+        log.moved(&name(number), number.into(), LetterKind::Parked, 1)
+    };
+    let mut letter = park(&mut log, 0);
+    for number in 0..100 {
+        log.command(ControlRecord::Redrive(of(&name(number)), None));
+        let next = park(&mut log, number + 1);
+        log.index.compact();
+        assert_eq!(log.scan(), [letter]);
+        log.done(&[letter]);
+        log.settle();
+        log.index.compact();
+        assert!(log.index.is_finished(letter) && !log.index.is_finished(next));
+        let ranges = [&log.index.finished, &log.index.added].map(|set| set.ranges().count());
+        assert_eq!(ranges, [1, 1]);
+        letter = next;
+    }
+}

@@ -81,13 +81,24 @@ impl DeadLetterState {
 
     /// What the next commit of the partition records about each dead-letter log.
     pub(crate) fn checkpoints(&mut self, source: PartitionId) -> Vec<Checkpoint> {
+        let may_compact = !self.has_unfinished_writes();
         let checkpoints = self.logs.iter().enumerate().filter_map(|(number, &log)| {
             let owned = self.indexes.get_mut(&index_id(number, source))?;
+            if may_compact {
+                owned.index.compact();
+            }
             let (epoch, partition) = (owned.claim.epoch, owned.partition);
             let (oldest, newest) = owned.index.bounds();
             Some(Checkpoint { log, epoch, partition, oldest, newest, replay: owned.index.replay })
         });
         checkpoints.collect()
+    }
+
+    /// Whether a log may have letters that the indexes lack.
+    fn has_unfinished_writes(&self) -> bool {
+        !self.writing.is_empty()
+            || !self.in_doubt.is_empty()
+            || self.failed.values().any(|failed| failed.in_doubt_from.is_some())
     }
 
     pub(crate) fn unread(&self, log: usize) -> Arc<Unread> {
@@ -113,7 +124,7 @@ impl DeadLetterState {
     /// source logs. Returns the groups whose hold may have changed.
     pub(crate) fn apply(&mut self, log: usize, chunk: &Chunk, sources: usize) -> Vec<Scope> {
         let (mut changed, mut commanded) = (Vec::new(), BTreeSet::new());
-        let mut letters = 0;
+        let (mut letters, has_unfinished_writes) = (0, self.has_unfinished_writes());
         for stored in &chunk.records {
             let Some((key, record)) = ControlRecord::read(stored) else {
                 letters += 1;
@@ -135,13 +146,10 @@ impl DeadLetterState {
                         owned.index.apply(at, command.clone());
                         commanded.insert(index_id(log, source));
                         // An unfinished write may be stored before the command, which then covers it.
-                        if self.writing.is_empty()
-                            && self.in_doubt.is_empty()
-                            && self.failed.values().all(|failed| failed.in_doubt_from.is_none())
-                        {
-                            owned.index.clear_deferred();
-                        } else {
+                        if has_unfinished_writes {
                             owned.index.defer(at, command);
+                        } else {
+                            owned.index.clear_deferred();
                         }
                     }
                     _ => {}
