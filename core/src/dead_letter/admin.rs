@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::control::{ControlRecord, Target};
 use super::expiry::is_release;
-use super::index::PartitionIndex;
+use super::index::{IndexBuilder, PartitionIndex};
 use super::letter::Letter;
 use super::renames::Renames;
 use super::scan::{append_all, append_one, end_of, for_each};
@@ -102,7 +102,6 @@ struct Subscription {
 }
 
 /// The state of the source partitions that are stored in one partition of the log.
-#[derive(Default)]
 struct Indexes {
     by_origin: BTreeMap<Key, PartitionIndex>,
     functions: TenantFunctions,
@@ -595,22 +594,20 @@ impl Letters {
 
     async fn read_indexes(&self, partition: Partition, to: Offset) -> Result<Indexes, Error> {
         let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        let mut all = self.control_records(partition, from..to).await?;
-        if all.by_origin.keys().any(|key| self.renames.is_former(key.log)) {
+        let (mut builders, mut functions) = self.control_records(partition, from..to).await?;
+        if builders.keys().any(|key| self.renames.is_former(key.log)) {
             // The records before the first claim under a new identity were read under the former one.
-            all = self.control_records(partition, from..to).await?;
+            (builders, functions) = self.control_records(partition, from..to).await?;
         }
-        let indexes = &mut all.by_origin;
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
-                let index = indexes.entry((*letter.origin).clone()).or_insert_with_key(new_index);
-                index.see(stored.offset, &letter);
+                let key = (*letter.origin).clone();
+                builders.entry(key).or_insert_with_key(new_builder).see(stored.offset, &letter);
             }
         })
         .await?;
-        for index in indexes.values_mut() {
-            index.settle();
-        }
+        let mut indexes: BTreeMap<_, _> =
+            builders.into_iter().map(|(key, builder)| (key, builder.finish())).collect();
         if indexes.values().any(PartitionIndex::has_discards) {
             for_each(&*self.log, partition, from, to, |stored| {
                 if let Some(letter) = Letter::read(&stored)
@@ -621,35 +618,35 @@ impl Letters {
             })
             .await?;
         }
-        Ok(all)
+        Ok(Indexes { by_origin: indexes, functions })
     }
 
-    /// The indexes that the control records in a span of `partition` add up to.
+    /// The first pass of a load: applies the control records in a span of `partition`.
     async fn control_records(
         &self,
         partition: Partition,
         Range { start: from, end: to }: Range<Offset>,
-    ) -> Result<Indexes, Error> {
-        let mut indexes = Indexes::default();
+    ) -> Result<(BTreeMap<Key, IndexBuilder>, TenantFunctions), Error> {
+        let (mut builders, mut functions) = (BTreeMap::new(), TenantFunctions::default());
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some((key, control)) = ControlRecord::read(&stored) {
                 self.renames.note_control(&stored, key.log);
-                let index = indexes.by_origin.entry(key).or_insert_with_key(new_index);
+                let builder = builders.entry(key).or_insert_with_key(new_builder);
                 match control {
                     ControlRecord::Claimed { epoch } => {
-                        indexes.functions.note(&index.key, epoch, &stored);
+                        functions.note(&builder.index().key, epoch, &stored);
                     }
                     ControlRecord::Snapshot { from, epoch } if is_release(&stored) => {
-                        indexes.functions.note(&index.key, epoch, &stored);
-                        index.release(from, epoch);
+                        functions.note(&builder.index().key, epoch, &stored);
+                        builder.release(from, epoch);
                     }
                     _ => {}
                 }
-                index.apply(stored.offset, control);
+                builder.apply(stored.offset, control);
             }
         })
         .await?;
-        Ok(indexes)
+        Ok((builders, functions))
     }
 
     /// Visits the unfinished letters in `partition`.
@@ -683,8 +680,8 @@ impl Letters {
     }
 }
 
-fn new_index(key: &Key) -> PartitionIndex {
-    PartitionIndex::new(Arc::new(key.clone()))
+fn new_builder(key: &Key) -> IndexBuilder {
+    IndexBuilder::new(Arc::new(key.clone()))
 }
 
 /// Applies later attempts, skips and payload replacements to a letter.

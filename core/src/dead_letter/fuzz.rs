@@ -6,7 +6,7 @@ use bytes::Bytes;
 use procession_fuzz::Fuzzer;
 
 use super::control::{ControlRecord, Target};
-use super::index::PartitionIndex;
+use super::index::IndexBuilder;
 use super::letter::tests::{origin, stored};
 use super::letter::{Cause, LETTER_HEADER, Letter, SUBSCRIPTION_HEADER};
 use crate::failure::Class;
@@ -40,11 +40,11 @@ fn letter(kind: LetterKind, offset: u64, cause: Option<&Cause>) -> Record {
 
 /// Loads both records as a claim does, and starts any redrive that is due.
 fn load(letter: &Letter, control: ControlRecord) {
-    let (mut index, at) = (PartitionIndex::new(Arc::new(origin())), Offset::new(17));
-    index.apply(Offset::new(30), control);
-    index.claimed(Offset::new(31), Epoch::FIRST);
-    index.see(at, letter);
-    index.settle();
+    let (mut builder, at) = (IndexBuilder::new(Arc::new(origin())), Offset::new(17));
+    builder.apply(Offset::new(30), control);
+    builder.apply(Offset::new(31), ControlRecord::Claimed { epoch: Epoch::FIRST });
+    builder.see(at, letter);
+    let mut index = builder.finish();
     let _ = (index.bounds(), index.snapshot(Offset::new(31)));
     if let Some(groups) = index.begin_scan() {
         index.fix_scan_end(&groups);

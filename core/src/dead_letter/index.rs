@@ -1,19 +1,18 @@
 //! Indexes the dead letters of one source partition: held groups, unfinished letters and redrives.
 
+mod builder;
 mod claims;
 mod group;
 mod offset_set;
 mod postponed;
 mod redrive;
-mod summary;
 
+pub(super) use builder::{IndexBuilder, IndexSummary};
 pub(super) use offset_set::OffsetSet;
 pub(crate) use postponed::Earlier;
 pub(crate) use redrive::Offer;
-pub(super) use summary::IndexSummary;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,10 +30,7 @@ pub(crate) type Group = Option<GroupKey>;
 
 /// The dead letters of one partition of one subscription in one log. A state machine without I/O.
 ///
-/// Loading takes two passes over the log. The first [applies](Self::apply) the control records,
-/// which say what is finished. The second [reads](Self::see) the letters; only unfinished ones take
-/// memory. [`settle`](Self::settle) then applies the operator commands. See [`Phase`] for a group's
-/// states.
+/// [`IndexBuilder`] loads it, and the partition's owner keeps it up to date. See [`Phase`] for a group's states.
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionIndex {
     pub(crate) key: Arc<Key>,
@@ -43,17 +39,10 @@ pub(crate) struct PartitionIndex {
     claims: ClaimHistory,
     /// Letters that are finished or are duplicates.
     finished: OffsetSet,
-    repeats: OffsetSet,
-    /// The source offset of the last valid letter read.
-    last_source: Option<Offset>,
     skips: BTreeSet<Offset>,
     payloads: BTreeMap<Offset, Option<Bytes>>,
     attempts: BTreeMap<Offset, u32>,
-    /// For each group whose redrive failed, the last offset whose commands had been applied by
-    /// then.
-    failed: HashMap<Group, Offset>,
-    /// Redrives of earlier owners that extend beyond their command and have not failed since.
-    extended: HashMap<Group, Request>,
+    /// The commands that [`Self::settle`] has yet to apply.
     commands: Vec<(Target, Request)>,
     /// No discard covers a letter from this offset on.
     discarded_below: Offset,
@@ -66,19 +55,11 @@ pub(crate) struct PartitionIndex {
     bounds: Option<Bounds>,
     /// The number of unfinished letters.
     letters: u64,
-    /// The valid letters that were added. Some are finished.
+    /// The valid letters that were added, and the offsets that a summary has supplied. Some are finished.
     added: OffsetSet,
-    /// The offsets that a summary has supplied. There, a group's letters are valid from its first one on, unless
-    /// they are `finished`.
-    summarized: Range<Offset>,
-    is_exact: bool,
     /// The offset of each unfinished letter that holds no group, by source offset. Any other letter of that record
     /// is a duplicate. Those of a held group are in source order, so they need no entry.
     dead: BTreeMap<Offset, Offset>,
-    /// While loading: the same for held groups, if a finished copy may follow.
-    copies: BTreeMap<Offset, Offset>,
-    /// While loading: the finished and invalid letters that follow an unfinished one of their group.
-    holes: OffsetSet,
     /// Finished and duplicate letters that no control record names yet.
     unwritten: OffsetSet,
     unwritten_repeats: OffsetSet,
@@ -106,13 +87,9 @@ impl PartitionIndex {
             replay: None,
             claims: ClaimHistory::default(),
             finished: OffsetSet::default(),
-            repeats: OffsetSet::default(),
-            last_source: None,
             skips: BTreeSet::new(),
             payloads: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            failed: HashMap::new(),
-            extended: HashMap::new(),
             commands: Vec::new(),
             discarded_below: Offset::ZERO,
             deferred: HashMap::new(),
@@ -121,11 +98,7 @@ impl PartitionIndex {
             bounds: None,
             letters: 0,
             added: OffsetSet::default(),
-            summarized: Range::default(),
-            is_exact: true,
             dead: BTreeMap::new(),
-            copies: BTreeMap::new(),
-            holes: OffsetSet::default(),
             unwritten: OffsetSet::default(),
             unwritten_repeats: OffsetSet::default(),
             completed: Vec::new(),
@@ -136,65 +109,17 @@ impl PartitionIndex {
         }
     }
 
-    // ---- Loading and commands ----
+    // ---- Letters and commands ----
 
-    /// Applies the control record at offset `at`. Commands take effect in [`settle`](Self::settle).
-    pub(crate) fn apply(&mut self, at: Offset, control: ControlRecord) {
-        if control.is_command()
-            || matches!(control, ControlRecord::Finished { .. } | ControlRecord::Failed { .. })
-        {
-            self.crashes = 0;
-        }
-        match control {
-            ControlRecord::Resumed => self.crashes = self.crashes.saturating_add(1),
-            ControlRecord::Retired { .. } => {}
-            ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
-            ControlRecord::Snapshot { from, epoch }
-            | ControlRecord::Summary { from, epoch, .. } => {
-                if self.claims.last().is_none() {
-                    self.claims.push(from, epoch);
-                }
-            }
-            // The newer owner never saw this record, so every later owner must ignore it too.
-            ControlRecord::Finished { epoch, .. }
-            | ControlRecord::Repeats { epoch, .. }
-            | ControlRecord::Extended { epoch, .. }
-            | ControlRecord::Failed { epoch, .. }
-                if self.claims.is_fenced(at, epoch) => {}
-            ControlRecord::Finished { letters, .. } => {
-                letters.iter().for_each(|(from, to)| self.finished.add(from, to));
-            }
-            ControlRecord::Repeats { letters, .. } => letters.iter().for_each(|(from, to)| {
-                self.finished.add(from, to);
-                self.repeats.add(from, to);
-            }),
-            ControlRecord::Failed { letter, group, attempts, heard, .. } => {
-                self.attempts.insert(letter, attempts);
-                self.extended.remove(&group);
-                self.failed.insert(group, heard);
-            }
-            ControlRecord::Extended { letter, group, .. } => {
-                let request = Request { command: Command::Redrive, at, below: letter.after() };
-                self.extended.insert(group, request);
-            }
-            ControlRecord::Redrive(..)
-            | ControlRecord::Discard(..)
-            | ControlRecord::Release(..) => {
-                self.commands.extend(request_of(at, &control));
-            }
+    /// Applies the operator command at offset `at`. Those for whole groups take effect in [`settle`](Self::settle).
+    pub(crate) fn apply(&mut self, at: Offset, command: ControlRecord) {
+        debug_assert!(command.is_command());
+        match command {
             ControlRecord::Skip { letter } => drop(self.skips.insert(letter)),
             ControlRecord::Supersede { letter, payload } => {
                 self.payloads.insert(letter, payload);
             }
-        }
-    }
-
-    /// Applies a release, for a reader that starts below `from`. Retention may have removed the claims that void
-    /// letters there.
-    pub(super) fn release(&mut self, from: Offset, epoch: Epoch) {
-        self.claims.prepend(from, epoch);
-        if from > Offset::ZERO {
-            self.finished.add(Offset::ZERO, from);
+            _ => self.commands.extend(request_of(at, &command)),
         }
     }
 
@@ -211,65 +136,6 @@ impl PartitionIndex {
     /// The offset of the latest claim.
     pub(crate) fn claimed_at(&self) -> Offset {
         self.claims.last().map_or(Offset::ZERO, |(at, _)| at)
-    }
-
-    /// Records that `epoch` owns the partition from offset `at` on.
-    pub(crate) fn claimed(&mut self, at: Offset, epoch: Epoch) {
-        self.claims.push(at, epoch);
-    }
-
-    /// Loads the letter at offset `at`. Call it in log order, after applying all control records.
-    /// Returns `false` for a letter that is fenced or whose predecessor is missing.
-    pub(crate) fn see(&mut self, at: Offset, letter: &Letter) -> bool {
-        let is_valid = self.load_letter(at, letter);
-        if is_valid && !self.finished.contains(at) {
-            if letter.kind.holds() && self.finished.has_above(at) {
-                self.copies.insert(letter.stored.offset, at);
-            }
-        } else if self.groups.contains_key(&letter.stored.key().cloned()) {
-            self.holes.add(at, at.after());
-        }
-        is_valid
-    }
-
-    fn load_letter(&mut self, at: Offset, letter: &Letter) -> bool {
-        if self.claims.is_fenced(at, letter.epoch) {
-            return false;
-        }
-        let (group, origin) = (letter.stored.key(), letter.stored.offset);
-        let is_stored = |before| self.last_source.is_none_or(|last| last == before);
-        if !letter.behind.is_none_or(is_stored) {
-            // The log stored this letter but not its predecessor, so both are written again.
-            if !self.finished.contains(at) {
-                self.repeat(at);
-            }
-            return false;
-        }
-        self.last_source = Some(origin);
-        if !self.finished.contains(at) {
-            self.add(at, letter.kind, group.cloned(), origin, letter.class.is_some());
-        } else if !self.groups.is_empty() && !self.repeats.contains(at) {
-            self.finish_copy(&group.cloned(), origin);
-        }
-        if letter.follows && !self.finished.contains(at) && !self.attempts.contains_key(&at) {
-            self.follow(at, group, letter.stored.routing);
-        }
-        true
-    }
-
-    /// Finishes an earlier copy of a finished letter. A write with an unknown outcome can leave
-    /// such a copy, and redriving it would run the record after newer ones.
-    fn finish_copy(&mut self, group: &Group, origin: Offset) {
-        let Some(entry) = self.groups.get_mut(group) else { return };
-        self.is_exact &= !(self.summarized.contains(&entry.first) && origin < entry.handled_below);
-        let copy = self.dead.remove(&origin).or_else(|| self.copies.remove(&origin));
-        let Some(copy) = copy else { return };
-        self.letters -= entry.letters.min(1);
-        entry.letters = entry.letters.saturating_sub(1);
-        if entry.letters == 0 {
-            self.remove(group);
-        }
-        self.finish(copy);
     }
 
     /// Adds a valid letter. `failed` is set if its own record failed, and not just a predecessor.
@@ -332,10 +198,12 @@ impl PartitionIndex {
 
     /// Applies the pending commands. Returns the groups whose hold must be recomputed.
     pub(crate) fn settle(&mut self) -> Vec<Group> {
-        (self.copies, self.holes) = Default::default();
-        let extended = std::mem::take(&mut self.extended).into_iter();
-        let resumed = extended.map(|(group, request)| (Target::Group(group), request));
-        for (target, request) in resumed.chain(std::mem::take(&mut self.commands)) {
+        self.settle_except(|_, _| false)
+    }
+
+    /// The same, but leaves out each group for which a command `is_spent`.
+    fn settle_except(&mut self, is_spent: impl Fn(&Group, Request) -> bool) -> Vec<Group> {
+        for (target, request) in std::mem::take(&mut self.commands) {
             if request.command == Command::Discard {
                 self.discarded_below = self.discarded_below.max(request.below);
             }
@@ -344,15 +212,13 @@ impl PartitionIndex {
                 Target::Group(group) => vec![group],
             };
             for group in groups {
-                let has_failed = self.failed.get(&group).is_some_and(|heard| request.at <= *heard);
                 if self.groups.get(&group).is_some_and(|entry| entry.phase == Phase::Idle) {
                     // The command may cover letters in front of the one that waits.
                     self.postponed.remove(&group);
                 }
                 // A group that continued past its dead letters is held from now on: other groups may be
                 // redriven first, and none of its newer records may run meanwhile.
-                if !(has_failed && request.command == Command::Redrive)
-                    && self.update(&group, |entry| entry.request(request))
+                if !is_spent(&group, request) && self.update(&group, |entry| entry.request(request))
                 {
                     self.changed.push(group);
                 }
@@ -418,7 +284,7 @@ impl PartitionIndex {
 
     /// Whether an unfinished letter that does not precede the first of its group is valid.
     fn was_added(&self, at: Offset) -> bool {
-        self.summarized.contains(&at) || self.added.contains(at)
+        self.added.contains(at)
     }
 
     /// For a held group, the source offset below which every record has a letter or was finished
@@ -501,6 +367,16 @@ impl PartitionIndex {
 
     pub(crate) fn payload(&self, at: Offset) -> Option<&Option<Bytes>> {
         self.payloads.get(&at)
+    }
+
+    /// A measure for the size of its summary.
+    pub(crate) fn entries(&self) -> u64 {
+        (self.groups.len() + self.dead.len() / 8) as u64
+    }
+
+    /// The source offsets of the unfinished letters that hold no group.
+    pub(super) fn dead_sources(&self) -> impl Iterator<Item = Offset> {
+        self.dead.keys().copied()
     }
 
     /// A record that tells later owners where to start reading: at the first unfinished letter, or at `latest`.

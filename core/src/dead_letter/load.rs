@@ -9,7 +9,7 @@ use futures::FutureExt;
 use super::batcher::Batcher;
 use super::control::ControlRecord;
 use super::expiry::release;
-use super::index::{Group, PartitionIndex};
+use super::index::{Group, IndexBuilder, PartitionIndex};
 use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
@@ -321,7 +321,7 @@ struct Indexes {
 
 struct Loading {
     request: LoadRequest,
-    index: PartitionIndex,
+    builder: IndexBuilder,
     earliest: Offset,
     start: Option<Start>,
     /// The control records after a summary, until that is restored.
@@ -391,7 +391,7 @@ impl Indexes {
         for loading in &mut self.all {
             if let Some(Start { epoch, summary: None, .. }) = loading.start {
                 let from = loading.span().start;
-                loading.index.apply(from, ControlRecord::Snapshot { from, epoch });
+                loading.builder.apply(from, ControlRecord::Snapshot { from, epoch });
             }
         }
         Ok(if bytes <= KEPT_BYTES_MAX { searched } else { Searched::default() })
@@ -441,24 +441,17 @@ impl Indexes {
             if let Some(letter) = letter
                 && self.all[number].needs(partition, at)
             {
-                let Loading { request, index, epochs, backlog, foreign, .. } =
+                let Loading { request, builder, epochs, backlog, foreign, .. } =
                     &mut self.all[number];
                 *backlog += 1;
                 request.reconciler.note_present(at);
-                if index.see(at, &letter) {
+                if builder.see(at, &letter) {
+                    let waits = !builder.index().is_finished(at);
                     epochs.letter = epochs.letter.max(Some(letter.epoch));
-                    if letter.kind.holds()
-                        && !index.is_finished(at)
-                        && (request.is_foreign)(&letter)
-                    {
+                    if letter.kind.holds() && waits && (request.is_foreign)(&letter) {
                         foreign.push(at);
                     }
-                    request.reconciler.see(
-                        at,
-                        letter,
-                        !index.is_finished(at),
-                        &*request.is_foreign,
-                    );
+                    request.reconciler.see(at, letter, waits, &*request.is_foreign);
                 }
             }
         })
@@ -518,7 +511,7 @@ impl Start {
 impl Loading {
     fn new(request: LoadRequest, earliest: Offset) -> Self {
         Self {
-            index: PartitionIndex::new(Arc::clone(&request.key)),
+            builder: IndexBuilder::new(Arc::clone(&request.key)),
             request,
             earliest,
             start: None,
@@ -551,7 +544,7 @@ impl Loading {
         }
         match self.summary() {
             Some(_) => self.later.push((at, control)),
-            None => self.index.apply(at, control),
+            None => self.builder.apply(at, control),
         }
     }
 
@@ -570,21 +563,21 @@ impl Loading {
         };
         self.epochs = Epochs { finished: epochs.finished.max(self.epochs.finished), ..epochs };
         index.last_letters().for_each(|at| self.request.reconciler.note_present(at));
-        self.index.restore(index, below, later);
+        self.builder.restore(index, below, later);
         self.is_rejected = from < self.earliest
-            || !self.index.is_exact()
+            || !self.builder.is_exact()
             || self.checks_keys()
-            || !self.request.reconciler.see_summarized(&self.index);
+            || !self.request.reconciler.see_summarized(self.builder.index());
     }
 
     fn checks_keys(&self) -> bool {
-        self.request.has_extractor && self.index.counts().1 > 0
+        self.request.has_extractor && self.builder.index().counts().1 > 0
     }
 
     /// Whether the load must be repeated without the summary. Only the letters can prove a loss.
     fn needs_letters(&self) -> bool {
         self.summary().is_some()
-            && (self.is_rejected || !self.index.is_exact() || self.loss().is_some())
+            && (self.is_rejected || !self.builder.is_exact() || self.loss().is_some())
     }
 
     fn loss(&self) -> Option<Loss> {
@@ -602,14 +595,15 @@ impl Loading {
         let long_scan = scanned > SHORT_SCAN_MAX && self.summary().is_none();
         let is_worthwhile = match self.request.releases {
             // A release hides the last summary.
-            true => self.index.counts().0 > SHORT_SCAN_MAX,
+            true => self.builder.index().counts().0 > SHORT_SCAN_MAX,
             false => {
                 scanned.max(self.backlog)
-                    > SHORT_SCAN_MAX.max(self.index.entries() / ENTRIES_PER_OFFSET)
+                    > SHORT_SCAN_MAX.max(self.builder.index().entries() / ENTRIES_PER_OFFSET)
             }
         };
         let is_wanted = self.request.summarizes && is_worthwhile && !self.checks_keys();
-        let Self { request, mut index, epochs, mut foreign, backlog, retired, .. } = self;
+        let Self { request, builder, epochs, mut foreign, backlog, retired, .. } = self;
+        let index = builder.index();
         foreign.retain(|at| !index.is_finished(*at));
         let is_ahead = epochs.finished.is_some_and(|epoch| request.reconciler.precedes(epoch));
         let is_uncommitted = |epoch| request.reconciler.is_uncommitted(epoch);
@@ -629,7 +623,7 @@ impl Loading {
             && loss.is_none()
             && uncommitted_replay.is_none()
             && request.control_records.is_empty();
-        let summary = (is_wanted && is_settled).then(|| index.summarize(span.end)).flatten();
+        let summary = (is_wanted && is_settled).then(|| builder.summarize(span.end)).flatten();
         let mut summary = summary.map_or_else(Vec::new, |it| {
             let start = index.start(span.end);
             Summary { epochs, index: it }.write(&request.key, start, span.end, record_bytes_max)
@@ -643,9 +637,8 @@ impl Loading {
             let record = release(&request.key, index.start(below));
             summary.insert(0, with_tenant_function(record, tenants.as_ref()));
         }
-        index.settle();
         LoadedIndex {
-            index,
+            index: builder.finish(),
             partition: request.partition,
             uncovered,
             conflict,

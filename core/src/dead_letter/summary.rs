@@ -75,18 +75,20 @@ fn checksum(bytes: &[u8]) -> u64 {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::index::PartitionIndex;
+    use super::super::index::IndexBuilder;
     use super::super::letter::tests::{origin, stored};
     use super::*;
     use crate::types::LetterKind;
 
     fn records(record_bytes_max: usize) -> Vec<Record> {
-        let (mut index, at) = (PartitionIndex::new(Arc::new(origin())), Offset::new);
-        index.claimed(at(0), Epoch::FIRST);
-        index.add(at(1), LetterKind::Parked, Some("a".into()), at(7), true);
-        index.apply(at(2), ControlRecord::Skip { letter: at(1) });
-        let summary = Summary { epochs: Epochs::default(), index: index.summarize(at(3)).unwrap() };
-        summary.write(&origin(), index.start(at(3)), at(3), record_bytes_max)
+        let (mut builder, at) = (IndexBuilder::new(Arc::new(origin())), Offset::new);
+        builder.apply(at(0), ControlRecord::Claimed { epoch: Epoch::FIRST });
+        builder.index_mut().add(at(1), LetterKind::Parked, Some("a".into()), at(7), true);
+        builder.apply(at(2), ControlRecord::Skip { letter: at(1) });
+        let start = builder.index().start(at(3));
+        let summary =
+            Summary { epochs: Epochs::default(), index: builder.summarize(at(3)).unwrap() };
+        summary.write(&origin(), start, at(3), record_bytes_max)
     }
 
     #[test]

@@ -194,7 +194,6 @@ impl PartitionIndex {
     }
 
     pub(super) fn repeat(&mut self, at: Offset) {
-        self.repeats.add(at, at.after());
         self.unwritten_repeats.add(at, at.after());
         self.forget(at);
     }
@@ -287,7 +286,6 @@ impl PartitionIndex {
         let below = self.bounds().0.any.unwrap_or(end);
         if below > Offset::ZERO {
             self.finished.add(Offset::ZERO, below);
-            self.repeats.drop_below(below);
             self.added.drop_below(below);
         }
     }

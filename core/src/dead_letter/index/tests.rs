@@ -61,7 +61,7 @@ impl Fixture {
 
     /// Claims the partition and loads its index, in the same steps as the consumer.
     fn claim(&mut self) {
-        let mut index = PartitionIndex::new(Arc::new(origin()));
+        let mut index = IndexBuilder::new(Arc::new(origin()));
         let snapshots = self
             .controls(Offset::ZERO)
             .filter(|(_, n)| matches!(n, ControlRecord::Snapshot { .. }));
@@ -74,13 +74,13 @@ impl Fixture {
         };
         self.controls(from).for_each(|(at, control)| index.apply(at, control.clone()));
         let claimed = self.control(ControlRecord::Claimed { epoch: self.epoch });
-        index.claimed(claimed, self.epoch);
+        index.apply(claimed, ControlRecord::Claimed { epoch: self.epoch });
         self.see(&mut index, from);
         if let Some((bytes, below)) = &self.summary {
-            let mut short = PartitionIndex::new(Arc::new(origin()));
+            let mut short = IndexBuilder::new(Arc::new(origin()));
             let later = self.controls(*below).map(|(at, control)| (at, control.clone()));
             short.restore(Encode::take(&mut &bytes[..]).unwrap(), *below, later);
-            let has_groups = !short.groups.is_empty();
+            let has_groups = !short.index().groups.is_empty();
             self.see(&mut short, *below);
             if short.is_exact() {
                 assert_eq!(self.describe(short.clone()), self.describe(index));
@@ -91,7 +91,7 @@ impl Fixture {
         if let Some(summary) = index.summarize(claimed) {
             summary.put(&mut self.summary.insert((Vec::new(), claimed)).0);
         }
-        index.settle();
+        let index = index.finish();
         self.control(index.snapshot(claimed));
         self.index = index;
     }
@@ -104,13 +104,13 @@ impl Fixture {
         })
     }
 
-    fn see(&self, index: &mut PartitionIndex, from: Offset) {
+    fn see(&self, index: &mut IndexBuilder, from: Offset) {
         self.letters(from).for_each(|(at, letter)| _ = index.see(at, letter));
     }
 
     /// The groups of a loaded index, and what a redrive of all would do with each letter.
-    fn describe(&self, mut index: PartitionIndex) -> String {
-        index.settle();
+    fn describe(&self, builder: IndexBuilder) -> String {
+        let mut index = builder.finish();
         let groups: BTreeMap<_, _> = index.groups.clone().into_iter().collect();
         let counts = index.counts();
         index.apply(index.claimed_at(), ControlRecord::Redrive(Target::All, None));
@@ -795,12 +795,11 @@ fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
         [(vec![], false), (vec![&extended], true), (vec![&extended, &failed], false)]
     {
         // Only the later dead letter is left.
-        let mut next = PartitionIndex::new(Arc::new(origin()));
+        let mut next = IndexBuilder::new(Arc::new(origin()));
         next.apply(at(2), ControlRecord::Redrive(of("a"), None));
         (4..).zip(controls).for_each(|(offset, control)| next.apply(at(offset), control.clone()));
-        next.add(at(3), LetterKind::Parked, group("a"), at(11), false);
-        next.settle();
-        assert_eq!(next.is_redriving(&group("a")), resumes);
+        next.index_mut().add(at(3), LetterKind::Parked, group("a"), at(11), false);
+        assert_eq!(next.finish().is_redriving(&group("a")), resumes);
     }
 }
 

@@ -11,16 +11,18 @@ use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
-    ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Renames,
-    Resolution, Retired, Uncovered, append_one, end_of, finished_records, read_next, resolve,
-    restore_skipped, retention_store, retire, retry_if_trimmed, unfinished_letters,
+    ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, PartitionIndex, Reconciler,
+    Renames, Resolution, Retired, Uncovered, append_one, end_of, finished_records, read_next,
+    resolve, restore_skipped, retention_store, retire, retry_if_trimmed, unfinished_letters,
     with_tenant_function,
 };
-use crate::log::{Batch, CleanupPolicy, Position};
+use crate::log::{Batch, CleanupPolicy, Log, Position};
 use crate::membership::OutOfRange;
+use crate::runtime::BoxFuture;
 use crate::store::Key;
 use crate::types::{
-    Checkpoint, Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Record, Replay,
+    Checkpoint, Claim, Epoch, LogName, Marks, Offset, Partition, PartitionId, Progress, Record,
+    Replay,
 };
 use crate::{Error, ErrorKind};
 
@@ -99,152 +101,295 @@ pub(super) fn claim_record(
 async fn load_index(
     engine: &Engine,
     loader: &Loader,
-    Claim { partition, epoch }: Claim,
+    claim: Claim,
     key: &Arc<Key>,
     progress: &Progress,
 ) -> Result<LoadedIndex, Error> {
-    let (log, source) = (loader.log(), &*engine.log(partition));
-    let info = log.info();
-    let progress = &progress.with_renamed_log(log.former_uuid(), info.uuid);
-    let wanted = || engine.locked(|state| state.assignment().wants(partition));
-    let refused = |error| Warning::LettersRefused { log: info.name.clone(), error };
-    let waits = |error| Warning::ClaimWaits { partition, error };
-
-    let reconciler = Reconciler::new(progress, info.uuid.into())?;
-    let reconciler = reconciler.with_tenants(engine.options().tenant.as_ref());
-    // `locate` also refreshes a partition count that is out of date.
-    let readable = log.readable_partitions().get();
-    let target = match reconciler.partition().filter(|target| target.get() < readable) {
-        Some(target) => target,
-        None => retry(engine, wanted, refused, || loader.locate(key).boxed()).await?,
-    };
-    let append = |record: Record| {
-        retry(engine, wanted, refused, move || append_one(log, target, record.clone()).boxed())
-    };
-    let write = |control: &ControlRecord| append(control.write(key));
-    // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
-    let claimed = append(claim_record(engine, Claim { partition, epoch }, key)).await?;
-    let config = Arc::clone(&engine.config);
-    let mut request = LoadRequest {
-        key: Arc::clone(key),
-        epoch,
-        partition: target,
-        claimed,
-        reconciler,
-        control_records: Vec::new(),
-        is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
-        has_extractor: engine.options().extractor.is_some(),
-        summarizes: true,
-        releases: false,
-    };
-    let (committed, mut replay, mut has_inherited) =
-        (replay_of(progress, info.uuid.into())?, None, false);
+    let log = loader.log();
+    let progress = &progress.with_renamed_log(log.former_uuid(), log.info().uuid);
+    let mut load = ClaimLoad::begin(Io { engine, loader, claim, key }, progress).await?;
+    // A step that finishes letters or ends redrives has changed the index, which is then read again.
     loop {
-        let mut loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
+        let mut loaded = load.read().await?;
         if loaded.conflict.is_some() {
             return Ok(loaded);
         }
-        let compare = || resolve(source, key.partition, &loaded.uncovered).boxed();
-        let Resolution { absorbed, retired, displaced, still_held, not_replayed } =
-            retry(engine, wanted, waits, compare).await?;
-        let check = || check_replay(engine, partition, progress, &loaded, &still_held).boxed();
-        retry(engine, wanted, waits, check).await?;
-        if retired.is_empty() && displaced.is_empty() && !loaded.foreign.is_empty() {
-            report_foreign(engine, &info.name, loaded.foreign.len())?;
-            for control in finished_records(&loaded.foreign, epoch) {
-                write(&control).await?;
-                request.control_records.push(control);
-            }
+        let resolution = load.compare_with_source(&loaded).await?;
+        if !resolution.retired.is_empty() || !resolution.displaced.is_empty() {
+            load.retire_letters(&loaded.index, &resolution).await?;
             continue;
         }
-        if retired.is_empty() && displaced.is_empty() {
-            report_loss(engine, log, partition, loaded.loss)?;
-            let lists = committed.as_ref().map(|(it, _)| it.claimed).or(loaded.uncommitted_replay);
-            if let Some(lists) = lists
-                && !std::mem::replace(&mut has_inherited, true)
-            {
-                let read = || unfinished_letters(log, &request, lists, committed.as_ref()).boxed();
-                let mut letters = retry(engine, wanted, refused, read).await?;
-                Retired::remove_replayed(&mut letters, &absorbed);
-                let mut next = progress.next;
-                if engine.options().out_of_range != OutOfRange::Fail {
-                    let earliest = || end_of(source, key.partition, Position::Earliest).boxed();
-                    next = next.max(retry(engine, wanted, waits, earliest).await?);
-                }
-                let (skipped, to_come) =
-                    letters.split_at(letters.partition_point(|it| it.source < next));
-                let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
-                let count = retry(engine, wanted, refused, restore).await?;
-                if count > 0 {
-                    let log = info.name.clone();
-                    engine.warn(&Warning::DeadLettersRestored { partition, log, records: count });
-                    // A claim loads only the letters before it.
-                    return Ok(LoadedIndex { conflict: Some(epoch), ..loaded });
-                }
-                let (continued, records) = retire(to_come, claimed);
-                replay = replay.into_iter().chain(continued).reduce(Replay::and);
-                for control in records {
-                    write(&control).await?;
-                }
-            }
-            loaded.index.replay = replay;
-            if loaded.index.is_busy() {
-                let crashes = loaded.index.crashes();
-                let is_crash_loop = crashes >= engine.options().retry.crashes_max().max(2);
-                let failed = if is_crash_loop { loaded.index.give_up(epoch) } else { Vec::new() };
-                if !failed.is_empty() {
-                    for (offset, group, control) in failed {
-                        write(&control).await?;
-                        request.control_records.push(control);
-                        engine.warn(&crash_loop(partition, offset, group, crashes));
-                    }
-                    continue;
-                }
-                write(&ControlRecord::Resumed).await?;
-            }
-            if loaded.long_scan && loaded.summary.is_empty() {
-                // The next claim must absorb the same letters if this one commits nothing.
-                let needed = absorbed.first().map_or(claimed, |letter| letter.at);
-                loaded.summary.push(loaded.index.snapshot(needed).write(key));
-            }
-            for record in std::mem::take(&mut loaded.summary) {
-                // Only shortens the next claim's scan, so its outcome does not matter.
-                drop(log.append(Batch::one(target, record)));
-            }
-            let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
-            let mut uncovered = retry(engine, wanted, waits, complete).await?;
-            uncovered.extend(not_replayed.into_iter().filter(|it| !is_leaving(&loaded, it)));
-            uncovered.sort_by_key(|record| record.stored.offset);
-            return Ok(LoadedIndex { uncovered, ..loaded });
+        if !loaded.foreign.is_empty() {
+            load.discard_foreign(&loaded.foreign).await?;
+            continue;
         }
-        report_displaced(engine, &info.name, displaced.len())?;
+        report_loss(engine, log, claim.partition, loaded.loss)?;
+        if load.inherit_replay(&loaded, &resolution.absorbed).await? == Inherited::Restored {
+            // A claim loads only the letters before it.
+            return Ok(LoadedIndex { conflict: Some(claim.epoch), ..loaded });
+        }
+        if load.end_crashing_redrives(&loaded.index).await? {
+            continue;
+        }
+        load.finish(&mut loaded, resolution).await?;
+        return Ok(loaded);
+    }
+}
+
+/// The requests of one claim to a dead-letter log and to its source log.
+#[derive(Clone, Copy)]
+struct Io<'a> {
+    engine: &'a Engine,
+    loader: &'a Loader,
+    claim: Claim,
+    key: &'a Arc<Key>,
+}
+
+impl Io<'_> {
+    async fn retry_on_letters<'f, T>(
+        self,
+        request: impl Fn() -> BoxFuture<'f, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let refused = |error| Warning::LettersRefused { log: self.log_name(), error };
+        retry(self.engine, || self.is_wanted(), refused, request).await
+    }
+
+    async fn retry_on_source<'f, T>(
+        self,
+        request: impl Fn() -> BoxFuture<'f, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let waits = |error| Warning::ClaimWaits { partition: self.claim.partition, error };
+        retry(self.engine, || self.is_wanted(), waits, request).await
+    }
+
+    async fn append(self, target: Partition, record: Record) -> Result<Offset, Error> {
+        let log = self.loader.log();
+        self.retry_on_letters(|| append_one(log, target, record.clone()).boxed()).await
+    }
+
+    fn is_wanted(self) -> bool {
+        self.engine.locked(|state| state.assignment().wants(self.claim.partition))
+    }
+
+    fn log_name(self) -> String {
+        self.loader.log().info().name.clone()
+    }
+}
+
+/// The steps of [`load_index`], and what they keep from one read of the index to the next.
+struct ClaimLoad<'a> {
+    io: Io<'a>,
+    source: Arc<dyn Log>,
+    progress: &'a Progress,
+    request: LoadRequest,
+    /// The replay that the previous claim has left unfinished, and the progress that it had made.
+    previous_replay: Option<(Replay, Progress)>,
+    has_inherited: bool,
+    /// The replay of the letters that this claim has listed as retired.
+    replay: Option<Replay>,
+}
+
+/// What became of the letters that earlier claims have retired.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Inherited {
+    /// They stay retired, if there are any.
+    Retired,
+    /// Some were written again, because their replay was skipped.
+    Restored,
+}
+
+impl<'a> ClaimLoad<'a> {
+    /// Writes the claim into the partition that stores the letters.
+    async fn begin(io: Io<'a>, progress: &'a Progress) -> Result<Self, Error> {
+        let Io { engine, loader, claim, key } = io;
+        let (log, source) = (loader.log(), engine.log(claim.partition));
+        let name = LogName::from(log.info().uuid);
+        let reconciler =
+            Reconciler::new(progress, name)?.with_tenants(engine.options().tenant.as_ref());
+        // `locate` also refreshes a partition count that is out of date.
+        let readable = log.readable_partitions().get();
+        let partition = match reconciler.partition().filter(|it| it.get() < readable) {
+            Some(partition) => partition,
+            None => io.retry_on_letters(|| loader.locate(key).boxed()).await?,
+        };
+        // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
+        let claimed = io.append(partition, claim_record(engine, claim, key)).await?;
+        let config = Arc::clone(&engine.config);
+        let request = LoadRequest {
+            key: Arc::clone(key),
+            epoch: claim.epoch,
+            partition,
+            claimed,
+            reconciler,
+            control_records: Vec::new(),
+            is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
+            has_extractor: engine.options().extractor.is_some(),
+            summarizes: true,
+            releases: false,
+        };
+        let previous_replay = replay_of(progress, name)?;
+        Ok(Self {
+            io,
+            source,
+            progress,
+            request,
+            previous_replay,
+            has_inherited: false,
+            replay: None,
+        })
+    }
+
+    async fn read(&self) -> Result<LoadedIndex, Error> {
+        self.io.retry_on_letters(|| self.io.loader.load(&self.request).boxed()).await
+    }
+
+    /// Decides about the letters that the progress does not cover. Fails if their replay would reorder a group.
+    async fn compare_with_source(&self, loaded: &LoadedIndex) -> Result<Resolution, Error> {
+        let Io { engine, claim, key, .. } = self.io;
+        let compare = || resolve(&*self.source, key.partition, &loaded.uncovered).boxed();
+        let resolution = self.io.retry_on_source(compare).await?;
+        let held = &resolution.still_held;
+        let check = || check_replay(engine, claim.partition, self.progress, loaded, held).boxed();
+        self.io.retry_on_source(check).await?;
+        Ok(resolution)
+    }
+
+    /// Finishes the letters whose records are delivered again, were skipped, or have lost their offsets to others.
+    async fn retire_letters(
+        &mut self,
+        index: &PartitionIndex,
+        Resolution { absorbed, retired, displaced, .. }: &Resolution,
+    ) -> Result<(), Error> {
+        let Io { engine, claim: Claim { partition, epoch }, .. } = self.io;
+        report_displaced(engine, &self.io.log_name(), displaced.len())?;
         let again: Vec<_> = retired.iter().filter(|letter| !letter.is_skipped).collect();
-        let is_kept = |it: &&Uncovered| !loaded.index.is_dropped(it.at, &it.stored.key().cloned());
+        let is_kept = |it: &&Uncovered| !index.is_dropped(it.at, &it.stored.key().cloned());
         // A discarded letter must not come back.
         let kept: Vec<_> = again.iter().copied().filter(is_kept).map(Retired::from).collect();
-        let (replayed, records) = retire(&kept, claimed);
-        replay = replay.into_iter().chain(replayed).reduce(Replay::and);
-        for control in records {
-            write(&control).await?;
-        }
+        self.list_as_retired(&kept).await?;
         // A group continues after a skipped record, also if a crash has left its successors parked.
         let is_followed = |head: &Uncovered| {
             absorbed.iter().any(|it| it.waits && it.stored.key() == head.stored.key())
         };
         let heads = retired.iter().filter(|it| it.is_skipped && it.kind.holds() && is_followed(it));
-        let mut controls: Vec<_> = heads
-            .filter_map(|it| loaded.index.redrive_after(it.at, &it.stored.key().cloned()))
-            .collect();
-        let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
+        let mut controls: Vec<_> =
+            heads.filter_map(|it| index.redrive_after(it.at, &it.stored.key().cloned())).collect();
+        let letters = retired.iter().chain(displaced).map(|letter| letter.at);
         controls.extend(finished_records(&letters.collect::<Vec<_>>(), epoch));
         for control in controls {
-            write(&control).await?;
-            request.control_records.push(control);
+            self.write_for_next_read(control).await?;
         }
         if let Some(first) = again.iter().map(|letter| letter.stored.offset).min() {
-            let (log, next, records) = (info.name.clone(), progress.next, again.len() as u64);
+            let (log, next, records) = (self.io.log_name(), self.progress.next, again.len() as u64);
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }
+        Ok(())
+    }
+
+    /// Finishes the held letters of another ordering, if the consumer may abandon them.
+    async fn discard_foreign(&mut self, letters: &[Offset]) -> Result<(), Error> {
+        report_foreign(self.io.engine, &self.io.log_name(), letters.len())?;
+        for control in finished_records(letters, self.io.claim.epoch) {
+            self.write_for_next_read(control).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes over the letters that earlier claims have retired, and whose records have not run yet.
+    async fn inherit_replay(
+        &mut self,
+        loaded: &LoadedIndex,
+        absorbed: &[Uncovered],
+    ) -> Result<Inherited, Error> {
+        let (io, request, previous) = (self.io, &self.request, self.previous_replay.as_ref());
+        let lists = previous.map(|(replay, _)| replay.claimed).or(loaded.uncommitted_replay);
+        let Some(lists) = lists.filter(|_| !self.has_inherited) else {
+            return Ok(Inherited::Retired);
+        };
+        self.has_inherited = true;
+        let log = io.loader.log();
+        let read = || unfinished_letters(log, request, lists, previous).boxed();
+        let mut letters = io.retry_on_letters(read).await?;
+        Retired::remove_replayed(&mut letters, absorbed);
+        let mut next = self.progress.next;
+        if io.engine.options().out_of_range != OutOfRange::Fail {
+            let earliest = || end_of(&*self.source, io.key.partition, Position::Earliest).boxed();
+            next = next.max(io.retry_on_source(earliest).await?);
+        }
+        let (skipped, to_come) = letters.split_at(letters.partition_point(|it| it.source < next));
+        let restore = || restore_skipped(log, request, &loaded.index, skipped).boxed();
+        let records = io.retry_on_letters(restore).await?;
+        if records > 0 {
+            let (partition, log) = (io.claim.partition, io.log_name());
+            io.engine.warn(&Warning::DeadLettersRestored { partition, log, records });
+            return Ok(Inherited::Restored);
+        }
+        self.list_as_retired(to_come).await?;
+        Ok(Inherited::Retired)
+    }
+
+    /// Fails the requested redrives if too many owners have crashed during them. Returns whether there were any.
+    async fn end_crashing_redrives(&mut self, index: &PartitionIndex) -> Result<bool, Error> {
+        let (Io { engine, claim, .. }, crashes) = (self.io, index.crashes());
+        if !index.is_busy() || crashes < engine.options().retry.crashes_max().max(2) {
+            return Ok(false);
+        }
+        let failed = index.give_up(claim.epoch);
+        let has_failed = !failed.is_empty();
+        for (offset, group, control) in failed {
+            self.write_for_next_read(control).await?;
+            engine.warn(&crash_loop(claim.partition, offset, group, crashes));
+        }
+        Ok(has_failed)
+    }
+
+    /// Writes what the next claim reads, and leaves in `loaded.uncovered` the records that count as finished.
+    async fn finish(
+        &self,
+        loaded: &mut LoadedIndex,
+        Resolution { absorbed, not_replayed, .. }: Resolution,
+    ) -> Result<(), Error> {
+        let Io { engine, loader, claim, key } = self.io;
+        loaded.index.replay = self.replay;
+        if loaded.index.is_busy() {
+            self.write(&ControlRecord::Resumed).await?;
+        }
+        if loaded.long_scan && loaded.summary.is_empty() {
+            // The next claim must absorb the same letters if this one commits nothing.
+            let needed = absorbed.first().map_or(self.request.claimed, |letter| letter.at);
+            loaded.summary.push(loaded.index.snapshot(needed).write(key));
+        }
+        for record in std::mem::take(&mut loaded.summary) {
+            // Only shortens the next claim's scan, so its outcome does not matter.
+            drop(loader.log().append(Batch::one(self.request.partition, record)));
+        }
+        let complete =
+            || with_predecessors(engine, claim.partition, self.progress, &absorbed).boxed();
+        let mut uncovered = self.io.retry_on_source(complete).await?;
+        uncovered.extend(not_replayed.into_iter().filter(|it| !is_leaving(loaded, it)));
+        uncovered.sort_by_key(|record| record.stored.offset);
+        loaded.uncovered = uncovered;
+        Ok(())
+    }
+
+    async fn list_as_retired(&mut self, letters: &[Retired]) -> Result<(), Error> {
+        let (replay, records) = retire(letters, self.request.claimed);
+        self.replay = self.replay.into_iter().chain(replay).reduce(Replay::and);
+        for control in records {
+            self.write(&control).await?;
+        }
+        Ok(())
+    }
+
+    /// A read ends at the claim, so it must be given the records after that.
+    async fn write_for_next_read(&mut self, control: ControlRecord) -> Result<(), Error> {
+        self.write(&control).await?;
+        self.request.control_records.push(control);
+        Ok(())
+    }
+
+    async fn write(&self, control: &ControlRecord) -> Result<(), Error> {
+        self.io.append(self.request.partition, control.write(self.io.key)).await.map(drop)
     }
 }
 

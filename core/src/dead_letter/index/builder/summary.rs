@@ -6,13 +6,14 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
-use super::group::digest;
-use super::{Command, Following, Group, GroupEntry, PartitionIndex, Request};
+use super::IndexBuilder;
 use crate::dead_letter::control::{ControlRecord, Target};
 use crate::dead_letter::encoding::{Encode, encode_as, encode_fields};
+use crate::dead_letter::index::group::digest;
+use crate::dead_letter::index::{Command, Following, Group, GroupEntry, Request};
 use crate::types::{Epoch, Offset};
 
-/// The fields of a [`PartitionIndex`] before its commands take effect, as far as they concern unfinished letters.
+/// The fields of an [`IndexBuilder`], as far as they concern unfinished letters.
 #[derive(Debug)]
 pub(in crate::dead_letter) struct IndexSummary {
     claims: Vec<(Offset, Epoch)>,
@@ -59,50 +60,47 @@ encode_as!(
     |it| Some(it.map_or(Self::All, Self::Group))
 );
 
-impl PartitionIndex {
-    /// A measure for the size of its summary.
-    pub(crate) fn entries(&self) -> u64 {
-        (self.groups.len() + self.dead.len() / 8) as u64
-    }
-
-    /// Summarizes a load of the records below `below`, before [`settle`](Self::settle). `None` if it has found
-    /// duplicates that the log does not name yet: the owner may take the other copy for the valid one.
+impl IndexBuilder {
+    /// Summarizes a load of the records below `below`. `None` if it has found duplicates that the log does not name
+    /// yet: the owner may take the other copy for the valid one.
     pub(in crate::dead_letter) fn summarize(&self, below: Offset) -> Option<IndexSummary> {
-        if !self.unwritten.is_empty() || !self.unwritten_repeats.is_empty() {
+        if !self.index.unwritten.is_empty() || !self.index.unwritten_repeats.is_empty() {
             return None;
         }
-        let (from, _) = self.start(below);
-        let waits = |at: &Offset| from <= *at && !self.finished.contains(*at);
+        let (from, _) = self.index.start(below);
+        let waits = |at: &Offset| from <= *at && !self.index.finished.contains(*at);
         let covers_any = |(target, request): &(Target, Request)| match target {
             Target::All => from < request.below,
-            Target::Group(group) => self.group(group).is_some_and(|it| it.first < request.below),
+            Target::Group(group) => {
+                self.index.group(group).is_some_and(|it| it.first < request.below)
+            }
         };
         Some(IndexSummary {
-            claims: self.claims.between(from, below).to_vec(),
+            claims: self.index.claims.between(from, below).to_vec(),
             last_source: self.last_source,
-            crashes: self.crashes,
-            groups: self.of_groups(&self.groups),
+            crashes: self.index.crashes,
+            groups: self.of_groups(&self.index.groups),
             holes: self.holes.ranges().filter(|(_, to)| from < *to).collect(),
-            dead: self.dead.iter().map(|(source, at)| (*source, *at)).collect(),
-            skips: self.skips.iter().copied().filter(waits).collect(),
-            payloads: self.payloads.clone().into_iter().filter(|it| waits(&it.0)).collect(),
-            attempts: self.attempts.clone().into_iter().filter(|it| waits(&it.0)).collect(),
+            dead: self.index.dead.iter().map(|(source, at)| (*source, *at)).collect(),
+            skips: self.index.skips.iter().copied().filter(waits).collect(),
+            payloads: self.index.payloads.clone().into_iter().filter(|it| waits(&it.0)).collect(),
+            attempts: self.index.attempts.clone().into_iter().filter(|it| waits(&it.0)).collect(),
             failed: self.of_groups(&self.failed),
             extended: self.of_groups(&self.extended),
-            following: self.of_groups(&self.following),
-            commands: self.commands.iter().filter(|it| covers_any(it)).cloned().collect(),
+            following: self.of_groups(&self.index.following),
+            commands: self.index.commands.iter().filter(|it| covers_any(it)).cloned().collect(),
         })
     }
 
     /// The values of the groups that have letters, sorted.
     fn of_groups<T: Copy>(&self, values: &HashMap<Group, T>) -> Vec<(Group, T)> {
-        let values = values.iter().filter(|(group, _)| self.groups.contains_key(*group));
+        let values = values.iter().filter(|(group, _)| self.index.groups.contains_key(*group));
         let mut values: Vec<_> = values.map(|(group, value)| (group.clone(), *value)).collect();
         values.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         values
     }
 
-    /// Fills a new index from the summary of the records below `below`, and applies the `later` control records.
+    /// Fills a new builder from the summary of the records below `below`, and applies the `later` control records.
     /// Then [see](Self::see) the later letters, and check [`is_exact`](Self::is_exact).
     pub(in crate::dead_letter) fn restore(
         &mut self,
@@ -111,55 +109,54 @@ impl PartitionIndex {
         later: impl IntoIterator<Item = (Offset, ControlRecord)>,
     ) {
         let from = summary.groups.iter().map(|(_, entry)| entry.first).fold(below, Offset::min);
-        summary.claims.into_iter().for_each(|(at, epoch)| self.claims.push(at, epoch));
-        (self.last_source, self.crashes) = (summary.last_source, summary.crashes);
+        summary.claims.into_iter().for_each(|(at, epoch)| self.index.claims.push(at, epoch));
+        (self.last_source, self.index.crashes) = (summary.last_source, summary.crashes);
         self.summarized = from..below;
-        self.skips.extend(summary.skips);
-        self.payloads.extend(summary.payloads);
-        self.attempts.extend(summary.attempts.iter().copied());
+        if from < below {
+            // There, a group's letters are valid from its first one on, unless they are finished.
+            self.index.added.add(from, below);
+        }
+        self.index.skips.extend(summary.skips);
+        self.index.payloads.extend(summary.payloads);
+        self.index.attempts.extend(summary.attempts.iter().copied());
         self.failed.extend(summary.failed);
         self.extended.extend(summary.extended);
-        self.commands = summary.commands;
+        self.index.commands = summary.commands;
         later.into_iter().for_each(|(at, control)| self.apply(at, control));
 
-        let waits = |at: &Offset| !self.finished.contains(*at);
+        let waits = |at: &Offset| !self.index.finished.contains(*at);
         let mut failures: BTreeSet<_> =
-            self.attempts.range(from..below).map(|(at, _)| *at).filter(waits).collect();
+            self.index.attempts.range(from..below).map(|(at, _)| *at).filter(waits).collect();
         summary.attempts.iter().for_each(|(at, _)| _ = failures.remove(at));
         // The letters that were finished since must be all those of some groups.
         let finished =
-            self.finished.ranges().flat_map(|it| it.0.max(from).get()..it.1.min(below).get());
+            self.index.finished.ranges().flat_map(|it| it.0.max(from).get()..it.1.min(below).get());
         let mut unexplained = finished.fold(0, |sum, at| sum ^ digest(Offset::new(at)));
         for (group, entry) in summary.groups {
             if waits(&entry.last) {
                 // Only a failure of a later letter changes the entry.
                 failures.remove(&entry.first);
-                self.letters = self.letters.saturating_add(entry.letters);
-                self.counts.held += usize::from(entry.kind().holds());
-                self.groups.insert(group, entry);
+                self.index.letters = self.index.letters.saturating_add(entry.letters);
+                self.index.counts.held += usize::from(entry.kind().holds());
+                self.index.groups.insert(group, entry);
             } else {
                 unexplained ^= entry.digest;
             }
         }
-        self.dead.extend(summary.dead.into_iter().filter(|(_, at)| waits(at)));
-        self.following.extend(summary.following.into_iter().filter(|(_, it)| waits(&it.at)));
+        self.index.dead.extend(summary.dead.into_iter().filter(|(_, at)| waits(at)));
+        self.index.following.extend(summary.following.into_iter().filter(|(_, it)| waits(&it.at)));
         self.is_exact = unexplained == 0
             && failures.is_empty()
-            && self.following.values().all(|it| !self.attempts.contains_key(&it.at));
+            && self.index.following.values().all(|it| !self.index.attempts.contains_key(&it.at));
         for (from, to) in summary.holes {
             self.holes.add(from, to);
-            self.finished.add(from, to);
+            self.index.finished.add(from, to);
         }
     }
 
     /// False if later records have changed summarized groups in a way that only their letters can tell.
     pub(in crate::dead_letter) const fn is_exact(&self) -> bool {
         self.is_exact
-    }
-
-    /// The source offsets of the unfinished letters that hold no group.
-    pub(in crate::dead_letter) fn dead_sources(&self) -> impl Iterator<Item = Offset> {
-        self.dead.keys().copied()
     }
 }
 
