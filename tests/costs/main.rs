@@ -8,6 +8,7 @@
 
 mod allocations;
 mod counts;
+mod dead_letters;
 mod disk;
 mod rig;
 #[path = "../support/mod.rs"]

@@ -1,5 +1,7 @@
 //! The binary encoding of the values in a summary: varints, and lists that start with their length.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use crate::types::{Epoch, GroupKey, LetterKind, Offset, put_varint, take_varint};
@@ -89,6 +91,15 @@ impl<T: Encode> Encode for Vec<T> {
     }
     fn take(bytes: &mut &[u8]) -> Option<Self> {
         (0..u64::take(bytes)?).map(|_| T::take(bytes)).collect()
+    }
+}
+
+impl<T: Encode + Clone> Encode for Cow<'_, [T]> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(self, out);
+    }
+    fn take(bytes: &mut &[u8]) -> Option<Self> {
+        Vec::take(bytes).map(Cow::Owned)
     }
 }
 

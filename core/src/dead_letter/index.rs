@@ -6,6 +6,7 @@ mod group;
 mod offset_set;
 mod postponed;
 mod redrive;
+mod table;
 
 pub(super) use builder::{IndexBuilder, IndexSummary};
 pub(super) use offset_set::OffsetSet;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use self::claims::ClaimHistory;
 use self::group::{Command, Fate, GroupEntry, Phase, Request};
 use self::postponed::{Following, Postponed};
+use self::table::GroupTable;
 use super::control::{ControlRecord, Target};
 use super::letter::Letter;
 use crate::store::Key;
@@ -27,6 +29,9 @@ use crate::types::{Epoch, GroupKey, LetterKind, Offset, Oldest, Ranges, Replay};
 
 /// A group's key; `None` for records without a key.
 pub(crate) type Group = Option<GroupKey>;
+
+/// The memory of an entry of [`PartitionIndex::dead`]. Ascending insertions leave the nodes of a B-tree half full.
+const DEAD_ENTRY_BYTES: usize = 36;
 
 /// The dead letters of one partition of one subscription in one log. A state machine without I/O.
 ///
@@ -50,7 +55,7 @@ pub(crate) struct PartitionIndex {
     deferred: HashMap<(Target, Command), Request>,
     /// How many owners in a row have resumed a redrive and ended without a result or a clean stop.
     crashes: u32,
-    groups: HashMap<Group, GroupEntry>,
+    groups: GroupTable,
     /// Caches [`Self::bounds`]; `None` after a group was removed or changed.
     bounds: Option<Bounds>,
     /// The number of unfinished letters.
@@ -94,7 +99,7 @@ impl PartitionIndex {
             discarded_below: Offset::ZERO,
             deferred: HashMap::new(),
             crashes: 0,
-            groups: HashMap::new(),
+            groups: GroupTable::default(),
             bounds: None,
             letters: 0,
             added: OffsetSet::default(),
@@ -165,10 +170,10 @@ impl PartitionIndex {
         let failed = failed || self.attempts.contains_key(&at);
         let Some(entry) = self.groups.get_mut(&group) else { return };
         let (may_start, was_idle) =
-            (!self.postponed.contains_key(&group), entry.phase == Phase::Idle);
+            (!self.postponed.contains_key(&group), entry.phase() == Phase::Idle);
         self.counts.update(entry, may_start, |entry| entry.add(at, kind, origin, failed));
         self.bounds = self.bounds.map(|bounds| bounds.with(entry));
-        if was_idle && entry.phase != Phase::Idle {
+        if was_idle && entry.phase() != Phase::Idle {
             self.changed.push(group.clone());
         }
         if !self.deferred.is_empty() {
@@ -208,11 +213,11 @@ impl PartitionIndex {
                 self.discarded_below = self.discarded_below.max(request.below);
             }
             let groups = match target {
-                Target::All => self.groups.keys().cloned().collect(),
+                Target::All => self.groups.iter().map(|(group, _)| group.clone()).collect(),
                 Target::Group(group) => vec![group],
             };
             for group in groups {
-                if self.groups.get(&group).is_some_and(|entry| entry.phase == Phase::Idle) {
+                if self.groups.get(&group).is_some_and(|entry| entry.phase() == Phase::Idle) {
                     // The command may cover letters in front of the one that waits.
                     self.postponed.remove(&group);
                 }
@@ -230,11 +235,11 @@ impl PartitionIndex {
     /// Changes a group, and requests a scan if one is due. Returns whether its hold may have changed.
     fn update(&mut self, group: &Group, change: impl FnOnce(&mut GroupEntry)) -> bool {
         let Some(entry) = self.groups.get_mut(group) else { return false };
-        let before = *entry;
+        let (kind, first, was_idle) = (entry.kind(), entry.first, entry.phase() == Phase::Idle);
         self.counts.update(entry, !self.postponed.contains_key(group), change);
-        let is_other_kind = before.kind() != entry.kind();
-        self.bounds.take_if(|_| is_other_kind || before.first != entry.first);
-        is_other_kind || (before.phase == Phase::Idle) != (entry.phase == Phase::Idle)
+        let is_other_kind = kind != entry.kind();
+        self.bounds.take_if(|_| is_other_kind || first != entry.first);
+        is_other_kind || was_idle != (entry.phase() == Phase::Idle)
     }
 
     // ---- Queries ----
@@ -301,7 +306,7 @@ impl PartitionIndex {
 
     /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
-        self.groups.get(group).is_some_and(|entry| entry.phase != Phase::Idle)
+        self.groups.get(group).is_some_and(|entry| entry.phase() != Phase::Idle)
     }
 
     pub(crate) fn group(&self, group: &Group) -> Option<&GroupEntry> {
@@ -369,6 +374,11 @@ impl PartitionIndex {
         self.payloads.get(&at)
     }
 
+    /// An estimate of the memory that its unfinished letters take while no command covers them.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        (self.groups.size_bytes() + self.dead.len() * DEAD_ENTRY_BYTES) as u64
+    }
+
     /// A measure for the size of its summary.
     pub(crate) fn entries(&self) -> u64 {
         (self.groups.len() + self.dead.len() / 8) as u64
@@ -402,17 +412,17 @@ impl Counts {
     ) {
         self.subtract(entry);
         change(entry);
-        if may_start && entry.phase == Phase::Idle && entry.is_due() {
-            entry.phase = Phase::Requested;
+        if may_start && entry.phase() == Phase::Idle && entry.is_due() {
+            entry.set_phase(Phase::Requested);
         }
-        self.requested += usize::from(entry.phase == Phase::Requested);
-        self.redriving += usize::from(matches!(entry.phase, Phase::Redriving { .. }));
+        self.requested += usize::from(entry.phase() == Phase::Requested);
+        self.redriving += usize::from(matches!(entry.phase(), Phase::Redriving { .. }));
         self.held += usize::from(entry.kind().holds());
     }
 
     fn subtract(&mut self, entry: &GroupEntry) {
-        self.requested -= usize::from(entry.phase == Phase::Requested);
-        self.redriving -= usize::from(matches!(entry.phase, Phase::Redriving { .. }));
+        self.requested -= usize::from(entry.phase() == Phase::Requested);
+        self.redriving -= usize::from(matches!(entry.phase(), Phase::Redriving { .. }));
         self.held -= usize::from(entry.kind().holds());
     }
 }

@@ -602,7 +602,7 @@ impl Loading {
             }
         };
         let is_wanted = self.request.summarizes && is_worthwhile && !self.checks_keys();
-        let Self { request, builder, epochs, mut foreign, backlog, retired, .. } = self;
+        let Self { request, mut builder, epochs, mut foreign, backlog, retired, .. } = self;
         let index = builder.index();
         foreign.retain(|at| !index.is_finished(*at));
         let is_ahead = epochs.finished.is_some_and(|epoch| request.reconciler.precedes(epoch));
@@ -623,18 +623,25 @@ impl Loading {
             && loss.is_none()
             && uncommitted_replay.is_none()
             && request.control_records.is_empty();
-        let summary = (is_wanted && is_settled).then(|| builder.summarize(span.end)).flatten();
-        let mut summary = summary.map_or_else(Vec::new, |it| {
+        let mut summary = Vec::new();
+        if is_wanted && is_settled {
             let start = index.start(span.end);
-            Summary { epochs, index: it }.write(&request.key, start, span.end, record_bytes_max)
-        });
+            if let Some(index) = builder.summarize(span.end) {
+                summary = Summary { epochs, index }.write(
+                    &request.key,
+                    start,
+                    span.end,
+                    record_bytes_max,
+                );
+            }
+        }
         if let Some(below) = unneeded
             && request.releases
             && loss.is_none()
             && uncommitted_replay.is_none()
         {
             let below = uncovered.iter().map(|letter| letter.at).fold(below, Offset::min);
-            let record = release(&request.key, index.start(below));
+            let record = release(&request.key, builder.index().start(below));
             summary.insert(0, with_tenant_function(record, tenants.as_ref()));
         }
         LoadedIndex {

@@ -16,9 +16,9 @@ const PART_BYTES_MAX: usize = 256 << 10;
 
 /// What a load has learned from the records below an offset. A later load continues from there.
 #[derive(Debug)]
-pub(super) struct Summary {
+pub(super) struct Summary<'a> {
     pub(super) epochs: Epochs,
-    pub(super) index: IndexSummary,
+    pub(super) index: IndexSummary<'a>,
 }
 
 /// The highest epochs that have written a valid letter, and a `finished` record.
@@ -28,10 +28,10 @@ pub(super) struct Epochs {
     pub(super) finished: Option<Epoch>,
 }
 
-encode_fields!(Summary { epochs, index });
+encode_fields!(Summary<'_> { epochs, index });
 encode_fields!(Epochs { letter, finished });
 
-impl Summary {
+impl Summary<'_> {
     /// Its records, or none if `record_bytes_max` leaves no room. A reader that does not use it starts at `from`.
     pub(super) fn write(
         &self,

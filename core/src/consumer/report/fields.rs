@@ -83,6 +83,7 @@ impl<'a> WarningFields<'a> {
             Warning::DeadLetterRetention { .. } => plain("dead_letter_retention"),
             Warning::SourceCompacted { .. } => plain("source_compacted"),
             Warning::OverflowRetention { .. } => plain("overflow_retention"),
+            Warning::DeadLetterIndexLarge { .. } => plain("dead_letter_index_large"),
             Warning::DeadLettersLost { .. } => plain("dead_letters_lost"),
         }
     }

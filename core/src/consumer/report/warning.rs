@@ -589,6 +589,19 @@ pub enum Warning {
         /// The error.
         error: String,
     },
+    /// The index of this member's unfinished dead letters and parked records takes more memory than the byte
+    /// [`budget`](crate::ConsumerBuilder::budget), and more than 16 MiB. Nothing limits it: it grows by about 180 bytes
+    /// plus the key for each key that fails. Reported again each time it has doubled.
+    ///
+    /// Remedy: Pause the consumer if records keep failing. Fix the cause, then redrive or discard the records. A restart
+    /// frees nothing.
+    #[non_exhaustive]
+    DeadLetterIndexLarge {
+        /// The number of those records.
+        records: u64,
+        /// An estimate of the memory.
+        bytes: u64,
+    },
 }
 
 impl Warning {
@@ -628,6 +641,7 @@ impl Warning {
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::DeadLetterRetention { .. }
+            | Self::DeadLetterIndexLarge { .. }
             | Self::SourceCompacted { .. }
             | Self::OverflowRetention { .. }
             | Self::GroupDominates { .. }
@@ -867,6 +881,12 @@ impl fmt::Display for Warning {
                  is stopped, `exactly_once` cannot continue without repeating outputs; make the limit exceed any \
                  downtime, or remove it (on Kafka: retention.ms=-1, retention.bytes=-1)",
                 describe_limits(*retain_for, *retain_bytes)
+            ),
+            Self::DeadLetterIndexLarge { records, bytes } => write!(
+                f,
+                "the index of {records} dead letters and parked records takes {} MiB of memory outside the budget, \
+                 and grows with each key that fails; fix the failures, then redrive or discard the records",
+                bytes >> 20
             ),
             Self::DeadLettersLost { partition, log } => write!(
                 f,

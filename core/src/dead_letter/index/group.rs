@@ -32,7 +32,7 @@ pub(super) enum Fate {
 }
 
 /// The unfinished letters of one group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct GroupEntry {
     /// A lower bound for the offset of its first unfinished letter.
     pub(crate) first: Offset,
@@ -47,13 +47,20 @@ pub(crate) struct GroupEntry {
     /// All of its source records below this offset are handled. Only letters that hold the group
     /// raise it: they are written in source order, so a lower one is a duplicate.
     pub(super) handled_below: Offset,
-    pub(crate) phase: Phase,
     /// The kind of its parked or cascaded letters, and the offset after the last of them.
     held_as: LetterKind,
     held_below: Offset,
     /// The last of those whose own record failed.
     last_failure: Offset,
-    /// Those from this offset on run, because a command has ended their reason to wait.
+    /// Boxed, because a large index consists of groups that no command has reached.
+    commands: Option<Box<Commands>>,
+}
+
+/// What commands have done to a group.
+#[derive(Clone, Copy, Debug)]
+struct Commands {
+    phase: Phase,
+    /// The parked and cascaded letters from this offset on run, because a command has ended their reason to wait.
     runs_from: Option<Offset>,
     /// What the commands in effect cover; zero if there is none.
     discarded_below: Offset,
@@ -63,7 +70,18 @@ pub(crate) struct GroupEntry {
     redriven_at: Offset,
 }
 
-// Commands set the other fields.
+impl Commands {
+    const NONE: Self = Self {
+        phase: Phase::Idle,
+        runs_from: None,
+        discarded_below: Offset::ZERO,
+        released_below: Offset::ZERO,
+        redriven_below: Offset::ZERO,
+        redriven_at: Offset::ZERO,
+    };
+}
+
+// A load applies the commands again.
 encode_fields!(GroupEntry {
     first, last, source, last_source, letters, digest, handled_below, held_as, held_below, last_failure;
     ..Self::new(Offset::ZERO, Offset::ZERO)
@@ -119,22 +137,30 @@ impl GroupEntry {
             letters: 0,
             digest: 0,
             handled_below: Offset::ZERO,
-            phase: Phase::Idle,
             held_as: LetterKind::Dead,
             held_below: Offset::ZERO,
             last_failure: at,
-            runs_from: None,
-            discarded_below: Offset::ZERO,
-            released_below: Offset::ZERO,
-            redriven_below: Offset::ZERO,
-            redriven_at: Offset::ZERO,
+            commands: None,
         }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.commands().phase
+    }
+
+    pub(super) fn set_phase(&mut self, phase: Phase) {
+        self.commands_mut().phase = phase;
+    }
+
+    /// `None` implies [`Phase::Idle`].
+    pub(super) fn phase_mut(&mut self) -> Option<&mut Phase> {
+        self.commands.as_mut().map(|commands| &mut commands.phase)
     }
 
     /// How its newer records are treated. A released group stays held until the records that were
     /// parked after the release have run.
     pub(crate) fn kind(&self) -> LetterKind {
-        let is_free = self.released_below > Offset::ZERO && !self.has_successors();
+        let is_free = self.commands().released_below > Offset::ZERO && !self.has_successors();
         if is_free { LetterKind::Dead } else { self.held_as }
     }
 
@@ -148,7 +174,10 @@ impl GroupEntry {
             (self.held_as, self.held_below) = (self.held_as.max(kind), at.after());
             self.handled_below = source.after();
             if failed {
-                (self.last_failure, self.runs_from, self.released_below) = (at, None, Offset::ZERO);
+                self.last_failure = at;
+                if let Some(commands) = &mut self.commands {
+                    (commands.runs_from, commands.released_below) = (None, Offset::ZERO);
+                }
             }
         }
     }
@@ -158,21 +187,23 @@ impl GroupEntry {
             return;
         }
         // A failure after the command keeps the group held.
-        if self.last_failure < below {
-            self.runs_from.get_or_insert(below);
-            if command == Command::Release && self.released_below == Offset::ZERO {
-                self.released_below = below;
+        let ends_hold = self.last_failure < below;
+        let commands = self.commands_mut();
+        if ends_hold {
+            commands.runs_from.get_or_insert(below);
+            if command == Command::Release && commands.released_below == Offset::ZERO {
+                commands.released_below = below;
             }
         }
         match command {
             Command::Redrive => {
-                self.redriven_below = self.redriven_below.max(below);
-                self.redriven_at = self.redriven_at.max(at);
+                commands.redriven_below = commands.redriven_below.max(below);
+                commands.redriven_at = commands.redriven_at.max(at);
             }
-            Command::Discard => self.discarded_below = self.discarded_below.max(below),
+            Command::Discard => commands.discarded_below = commands.discarded_below.max(below),
             Command::Release => {}
         }
-        if let Phase::Redriving { kept: Some(kept), .. } = &mut self.phase {
+        if let Phase::Redriving { kept: Some(kept), .. } = &mut commands.phase {
             kept.is_outdated = true;
         }
     }
@@ -180,7 +211,7 @@ impl GroupEntry {
     /// The records that the letter at `at` waited for in another partition are finished.
     pub(super) fn stop_following(&mut self, at: Offset) {
         if self.last_failure == at {
-            self.runs_from = Some(at);
+            self.commands_mut().runs_from = Some(at);
         }
     }
 
@@ -190,19 +221,19 @@ impl GroupEntry {
     }
 
     pub(super) fn is_discarded(&self, at: Offset) -> bool {
-        at < self.discarded_below
+        at < self.commands().discarded_below
     }
 
     pub(super) fn is_released(&self, at: Offset) -> bool {
-        at < self.released_below
+        at < self.commands().released_below
     }
 
     pub(super) fn fate(&self, at: Offset, kind: LetterKind) -> Fate {
-        let is_successor = kind.holds() && self.runs_from.is_some_and(|from| from <= at);
-        match self.phase {
+        let is_successor = kind.holds() && self.commands().runs_from.is_some_and(|from| from <= at);
+        match self.phase() {
             Phase::Redriving { kept: Some(Kept { is_outdated: true, .. }), .. } => Fate::Keep,
             _ if self.is_discarded(at) => Fate::Drop,
-            _ if at < self.redriven_below || is_successor => Fate::Run,
+            _ if at < self.commands().redriven_below || is_successor => Fate::Run,
             _ => Fate::Keep,
         }
     }
@@ -212,24 +243,25 @@ impl GroupEntry {
         if self.is_discarded(self.first) {
             return None;
         }
-        let is_redriven = self.first < self.redriven_below;
+        let is_redriven = self.first < self.commands().redriven_below;
         is_redriven.then_some(self.first).or_else(|| self.last_successor())
     }
 
     /// The last letter to run, if the commands no longer cover it once the letters before it are finished.
     pub(super) fn extension(&self) -> Option<Offset> {
-        let keeps_none = self.runs_from? <= self.covered_below().max(self.first);
+        let keeps_none = self.commands().runs_from? <= self.covered_below().max(self.first);
         self.last_successor().filter(|last| keeps_none && self.covered_below() <= *last)
     }
 
     /// Whether a scan has yet to read letters that must not be missing.
     pub(super) fn is_redrive_unread(&self) -> bool {
-        matches!(self.phase, Phase::Redriving { read: false, .. }) && !self.is_discarded(self.first)
+        matches!(self.phase(), Phase::Redriving { read: false, .. })
+            && !self.is_discarded(self.first)
     }
 
     /// The scan leaves this letter in the log.
     pub(super) fn keep(&mut self, at: Offset, kind: LetterKind) {
-        if let Phase::Redriving { kept, .. } = &mut self.phase {
+        if let Some(Phase::Redriving { kept, .. }) = self.phase_mut() {
             let new = Kept { first: at, held_below: Offset::ZERO, is_outdated: false };
             let kept = kept.get_or_insert(new);
             if kind.holds() {
@@ -240,7 +272,7 @@ impl GroupEntry {
 
     /// The letters from `at` on are scanned again. This many of them were open.
     pub(super) fn rewind(&mut self, at: Offset, letters: u32) {
-        if let Phase::Redriving { open, read, kept, .. } = &mut self.phase {
+        if let Some(Phase::Redriving { open, read, kept, .. }) = self.phase_mut() {
             (*open, *read) = (open.saturating_sub(letters), false);
             kept.take_if(|kept| at <= kept.first);
         }
@@ -248,7 +280,7 @@ impl GroupEntry {
 
     /// Ends the scan in front of the letter at `at`. Those that it ran before are finished.
     pub(super) fn interrupt(&mut self, at: Offset) {
-        self.first = match std::mem::replace(&mut self.phase, Phase::Idle) {
+        self.first = match std::mem::replace(&mut self.commands_mut().phase, Phase::Idle) {
             Phase::Redriving { kept: Some(kept), .. } => kept.first.min(at),
             _ => at,
         };
@@ -257,22 +289,24 @@ impl GroupEntry {
     /// The letter at `at` has failed in an attempt that began after the commands up to `heard`.
     pub(super) fn fail(&mut self, at: Offset, heard: Offset) {
         self.interrupt(at);
-        if at < self.held_below {
+        let is_held = at < self.held_below;
+        if is_held {
             self.last_failure = self.last_failure.max(at);
-            if self.released_below <= at {
-                self.released_below = Offset::ZERO;
-            }
         }
-        self.runs_from = Some(self.released_below).filter(|below| *below > Offset::ZERO);
-        let below = std::mem::take(&mut self.redriven_below);
-        if heard < self.redriven_at {
-            self.request(Request { command: Command::Redrive, at: self.redriven_at, below });
+        let commands = self.commands_mut();
+        if is_held && commands.released_below <= at {
+            commands.released_below = Offset::ZERO;
+        }
+        commands.runs_from = Some(commands.released_below).filter(|below| *below > Offset::ZERO);
+        let (at, below) = (commands.redriven_at, std::mem::take(&mut commands.redriven_below));
+        if heard < at {
+            self.request(Request { command: Command::Redrive, at, below });
         }
     }
 
     /// Ends a scan whose letters are finished or kept. Returns whether any letter remains.
     pub(super) fn complete(&mut self) -> bool {
-        let Phase::Redriving { upto, kept, .. } = self.phase else { return true };
+        let Phase::Redriving { upto, kept, .. } = self.phase() else { return true };
         self.interrupt(upto.after());
         if self.held_below <= upto.after() {
             self.held_below = kept.map_or(Offset::ZERO, |kept| kept.held_below);
@@ -283,12 +317,20 @@ impl GroupEntry {
         kept.is_some() || upto < self.last
     }
 
+    fn commands(&self) -> &Commands {
+        self.commands.as_deref().unwrap_or(&Commands::NONE)
+    }
+
+    fn commands_mut(&mut self) -> &mut Commands {
+        self.commands.get_or_insert_with(|| Box::new(Commands::NONE))
+    }
+
     fn covered_below(&self) -> Offset {
-        self.discarded_below.max(self.redriven_below)
+        self.commands().discarded_below.max(self.commands().redriven_below)
     }
 
     fn has_successors(&self) -> bool {
-        self.runs_from.is_some_and(|from| from < self.held_below)
+        self.commands().runs_from.is_some_and(|from| from < self.held_below)
     }
 
     fn last_successor(&self) -> Option<Offset> {

@@ -49,8 +49,9 @@ impl PartitionIndex {
         let is_valid = self.was_added(at) && !self.finished.contains(at);
         let Some(entry) = self.groups.get_mut(&group) else { return };
         if entry.fate(at, letter.kind) != Fate::Keep
-            && let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase
-            && (entry.first..=*upto).contains(&at)
+            && entry.first <= at
+            && let Some(Phase::Redriving { upto, open, read: read @ false, .. }) = entry.phase_mut()
+            && at <= *upto
             && is_valid
         {
             // A claim precedes every letter.
@@ -69,7 +70,7 @@ impl PartitionIndex {
         mut wait: impl FnMut(&Group, &mut Postponed) -> bool,
     ) -> Vec<Group> {
         let is_idle =
-            |group: &Group| self.groups.get(group).is_some_and(|it| it.phase == Phase::Idle);
+            |group: &Group| self.groups.get(group).is_some_and(|it| it.phase() == Phase::Idle);
         let resumed = self.postponed.extract_if(|group, it| is_idle(group) && !wait(group, it));
         let resumed: Vec<_> = resumed.map(|(group, _)| group).collect();
         for group in &resumed {

@@ -39,10 +39,10 @@ impl PartitionIndex {
             return None;
         }
         let mut groups = Vec::new();
-        for (group, entry) in &mut self.groups {
-            if entry.phase == Phase::Requested {
+        for (group, entry) in self.groups.iter_mut() {
+            if entry.phase() == Phase::Requested {
                 let phase = Phase::Redriving { upto: entry.last, open: 0, read: false, kept: None };
-                self.counts.update(entry, false, |entry| entry.phase = phase);
+                self.counts.update(entry, false, |entry| entry.set_phase(phase));
                 groups.push(group.clone());
             }
         }
@@ -54,17 +54,17 @@ impl PartitionIndex {
     /// [`begin_scan`](Self::begin_scan) may have added letters since.
     pub(crate) fn fix_scan_end(&mut self, groups: &[Group]) {
         for group in groups {
-            if let Some(entry) = self.groups.get_mut(group)
-                && let Phase::Redriving { upto, read: false, .. } = &mut entry.phase
-            {
-                *upto = entry.last;
+            let Some(entry) = self.groups.get_mut(group) else { continue };
+            let last = entry.last;
+            if let Some(Phase::Redriving { upto, read: false, .. }) = entry.phase_mut() {
+                *upto = last;
             }
         }
     }
 
     /// The last letter of the group's redrive, unless that has been read.
     pub(crate) fn unread_upto(&self, group: &Group) -> Option<Offset> {
-        match self.groups.get(group)?.phase {
+        match self.groups.get(group)?.phase() {
             Phase::Redriving { upto, read: false, .. } => Some(upto),
             _ => None,
         }
@@ -122,7 +122,8 @@ impl PartitionIndex {
         };
         let fate = entry.fate(at, letter.kind);
         // Scans for other groups read this letter again.
-        let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase else {
+        let Some(Phase::Redriving { upto, open, read: read @ false, .. }) = entry.phase_mut()
+        else {
             return Offer::Pass;
         };
         *read = at >= *upto;
@@ -155,7 +156,7 @@ impl PartitionIndex {
     /// A scan has passed the group's last letter. The group stops waiting for letters that the log no longer has.
     pub(crate) fn end_scan(&mut self, group: &Group) {
         if let Some(entry) = self.groups.get_mut(group)
-            && let Phase::Redriving { open, read, .. } = &mut entry.phase
+            && let Some(Phase::Redriving { open, read, .. }) = entry.phase_mut()
             && !std::mem::replace(read, true)
             && *open == 0
         {
@@ -177,10 +178,10 @@ impl PartitionIndex {
         let Some(entry) = self.groups.get_mut(group) else { return };
         self.letters -= entry.letters.min(1);
         entry.letters = entry.letters.saturating_sub(1);
-        if let Phase::Redriving { open, read, kept, .. } = &mut entry.phase {
-            if kept.is_none() {
-                entry.source = entry.source.max(origin.after());
-            }
+        if matches!(entry.phase(), Phase::Redriving { kept: None, .. }) {
+            entry.source = entry.source.max(origin.after());
+        }
+        if let Some(Phase::Redriving { open, read, .. }) = entry.phase_mut() {
             *open = open.saturating_sub(1);
             if *open == 0 && *read {
                 self.completed.push(group.clone());

@@ -111,7 +111,8 @@ impl Fixture {
     /// The groups of a loaded index, and what a redrive of all would do with each letter.
     fn describe(&self, builder: IndexBuilder) -> String {
         let mut index = builder.finish();
-        let groups: BTreeMap<_, _> = index.groups.clone().into_iter().collect();
+        let groups: BTreeMap<_, _> =
+            index.groups().map(|(group, entry)| (group.clone(), entry.clone())).collect();
         let counts = index.counts();
         index.apply(index.claimed_at(), ControlRecord::Redrive(Target::All, None));
         index.settle();
@@ -253,7 +254,7 @@ impl Fixture {
             letters.find(waits).map(|at| self.letter(at).stored.offset.get() / 3)
         };
         let known = |group: &Group, entry: &GroupEntry| {
-            let waits = entry.phase == Phase::Idle;
+            let waits = entry.phase() == Phase::Idle;
             (entry.kind(), entry.letters, waits.then(|| first(group, entry)).flatten())
         };
         self.index.groups().map(|(group, entry)| (group.clone(), known(group, entry))).collect()
@@ -651,8 +652,8 @@ struct Walk {
 impl Walk {
     fn record(&mut self, of: usize) {
         let group = group(NAMES[of]);
-        let entry = self.fixture.index.group(&group).copied();
-        if entry.is_some_and(|entry| entry.phase != Phase::Idle) {
+        let phase = self.fixture.index.group(&group).map(GroupEntry::phase);
+        if phase.is_some_and(|phase| phase != Phase::Idle) {
             return;
         }
         let follows = self.fixture.index.holds(&group);
@@ -663,7 +664,7 @@ impl Walk {
             // It is done.
             _ => return self.next[of] += 1,
         };
-        if entry.is_some() && follows.is_none() && self.random.bool() {
+        if phase.is_some() && follows.is_none() && self.random.bool() {
             // A crash came before that was durable, so the last one runs again, and fails.
             self.fixture.moved(NAMES[of], self.next[of] - 1, LetterKind::Dead, 1);
             self.moved.insert((of, self.next[of] - 1));
@@ -685,7 +686,7 @@ impl Walk {
     }
 
     fn command(&mut self, of: usize) {
-        let waits = |entry: &GroupEntry| entry.phase == Phase::Idle;
+        let waits = |entry: &GroupEntry| entry.phase() == Phase::Idle;
         let waits = self.fixture.index.group(&group(NAMES[of])).is_some_and(waits);
         self.fixture.command(match self.random.u8(..4) {
             0 => ControlRecord::Release(self::of(NAMES[of]), None),

@@ -68,6 +68,22 @@ pub(super) async fn summarize(
     purpose: Purpose,
     is_committed: bool,
 ) -> Result<Vec<bool>, Error> {
+    let mut stored = Vec::new();
+    while stored.len() < jobs.len() {
+        let rest = &mut jobs[stored.len()..];
+        let count = SummaryJob::batch_len(rest);
+        stored.extend(summarize_together(engine, &mut rest[..count], purpose, is_committed).await?);
+    }
+    Ok(stored)
+}
+
+/// The loads share their reads, and their indexes are in memory at the same time.
+async fn summarize_together(
+    engine: &Arc<Engine>,
+    jobs: &mut [SummaryJob],
+    purpose: Purpose,
+    is_committed: bool,
+) -> Result<Vec<bool>, Error> {
     let (loader, options) = (&engine.loaders[jobs[0].log], engine.options());
     let log = loader.log();
     let ends =

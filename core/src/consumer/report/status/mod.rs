@@ -96,6 +96,9 @@ pub struct Usage {
     pub bytes: u64,
     /// The bytes of the budget.
     pub bytes_max: u64,
+    /// An estimate of the memory that indexes its unfinished dead letters and parked records. It is outside the budget;
+    /// see [`DeadLetterIndexLarge`](crate::Warning::DeadLetterIndexLarge).
+    pub dead_letter_index_bytes: u64,
 }
 
 /// The groups of the owned partitions, by state. A custom executor leaves `ready`, `waiting` and `isolated` at 0.

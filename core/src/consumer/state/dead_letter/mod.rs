@@ -8,10 +8,11 @@
 //! ```
 //!
 //! `regrouped.rs` extends redrives to records whose key has another group now, and `unread.rs` keeps them behind commands.
-//! `summaries.rs` decides when to shorten the next claim.
+//! `summaries.rs` decides when to shorten the next claim, and `memory.rs` when the indexes are too large.
 
 mod divert;
 mod indexes;
+mod memory;
 mod queries;
 mod queues;
 mod redrive;
@@ -58,6 +59,8 @@ pub(crate) struct DeadLetterState {
     read_to: HashMap<(usize, Partition), Offset>,
     /// One for each log.
     unread: Vec<Arc<Unread>>,
+    /// The size of the indexes when that was last reported.
+    reported_bytes: u64,
 
     /// Failed records whose dead letter has not been stored yet.
     failed: HashMap<(PartitionId, Offset), FailedRecord>,
@@ -197,6 +200,7 @@ impl DeadLetterState {
             indexes: BTreeMap::new(),
             loaded: HashMap::new(),
             read_to: HashMap::new(),
+            reported_bytes: 0,
             failed: HashMap::new(),
             parking: HashMap::new(),
             parking_after_turn: Vec::new(),

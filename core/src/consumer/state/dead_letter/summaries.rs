@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::memory::SMALL_BYTES_MAX;
 use super::{DeadLetterState, OwnedIndex, index_mut, log_of};
 use crate::dead_letter::Needed;
 use crate::store::Key;
@@ -28,6 +29,20 @@ pub(crate) struct SummaryJob {
     /// The partition in the dead-letter log.
     pub(crate) partition: Partition,
     letters: u64,
+    /// The size of the index, which the job loads a second time.
+    bytes: u64,
+}
+
+impl SummaryJob {
+    /// How many of these jobs, at least one, can be loaded together without much memory.
+    pub(crate) fn batch_len(jobs: &[Self]) -> usize {
+        let mut bytes = 0;
+        let fitting = jobs.iter().take_while(|job| {
+            bytes += job.bytes;
+            bytes <= SMALL_BYTES_MAX
+        });
+        fitting.count().max(1)
+    }
 }
 
 impl Backlog {
@@ -41,11 +56,13 @@ impl Backlog {
 }
 
 impl DeadLetterState {
-    /// The indexes that are worth a summary, sorted by log. Less is needed for the `last` one of a consumer.
+    /// The indexes that are worth a summary, sorted by log. Less is needed for the `last` one of a consumer,
+    /// unless the index is large: the next claim then writes the summary, and needs no second index for that.
     pub(crate) fn due_summaries(&self, last: bool, has_extractor: bool) -> Vec<SummaryJob> {
         let due = self.indexes.iter().filter_map(|(id, owned)| {
             let (Backlog { letters, failed_at }, index) = (&owned.backlog, &owned.index);
-            let needed = match last {
+            let bytes = index.size_bytes();
+            let needed = match last && bytes <= SMALL_BYTES_MAX {
                 true => index.entries() / LETTERS_PER_ENTRY,
                 false => (index.entries() * LETTERS_PER_ENTRY).max(2 * failed_at),
             };
@@ -60,6 +77,7 @@ impl DeadLetterState {
                 key: Arc::clone(&index.key),
                 partition: owned.partition,
                 letters: *letters,
+                bytes,
             })
         });
         due.collect()
@@ -100,7 +118,8 @@ impl DeadLetterState {
         let due = own.filter_map(|(_, owned)| {
             let (claim, partition, key) =
                 (owned.claim, owned.partition, Arc::clone(&owned.index.key));
-            is_due(owned).then_some(SummaryJob { claim, log, key, partition, letters: 0 })
+            let bytes = owned.index.size_bytes();
+            is_due(owned).then_some(SummaryJob { claim, log, key, partition, letters: 0, bytes })
         });
         due.collect()
     }

@@ -1,3 +1,4 @@
+use super::memory::SMALL_BYTES_MAX;
 use super::*;
 use crate::consumer::attempt::Running;
 use crate::consumer::state::fixtures::{CLAIM, PARTITION, key, next_claim, scope, stored, turn};
@@ -105,4 +106,45 @@ fn a_redriven_group_resumes_only_when_its_result_is_durable() {
     let repeated = state.take_control_writes(true).remove(0);
     assert_eq!(state.finish_control_write(repeated), Some(vec![scope("a")]));
     assert_eq!(state.hold(&scope("a"), || None), None);
+}
+
+/// Adds keys with one dead letter each, until the index takes more than `bytes`.
+fn grow(state: &mut DeadLetterState, bytes: u64) {
+    let owned = index_mut(&mut state.indexes, 0, CLAIM).unwrap();
+    while owned.index.size_bytes() <= bytes {
+        let at = Offset::new(owned.index.counts().0);
+        owned.index.add(at, LetterKind::Dead, Some(at.to_string().into()), at, true);
+        owned.backlog.add(1);
+    }
+}
+
+#[test]
+fn large_indexes_are_reported_again_when_they_have_doubled_or_were_small() {
+    const BUDGET: u64 = 2 * SMALL_BYTES_MAX;
+    let (mut state, _) = parking(Instant::now());
+    for (bytes, is_reported) in [(0.9, false), (1.0, true), (1.9, false), (2.1, true), (2.1, false)]
+    {
+        grow(&mut state, (bytes * BUDGET as f64) as u64);
+        assert_eq!(state.check_memory(BUDGET).is_some(), is_reported, "{bytes} budgets");
+    }
+    let indexes = std::mem::take(&mut state.indexes);
+    assert_eq!(state.check_memory(BUDGET), None);
+    state.indexes = indexes;
+    assert!(state.check_memory(BUDGET).is_some());
+}
+
+#[test]
+fn a_large_index_is_loaded_again_only_alone_and_for_several_letters_per_key() {
+    let (mut state, _) = parking(Instant::now());
+    let last_job = |state: &DeadLetterState| state.due_summaries(true, false).pop();
+    grow(&mut state, SMALL_BYTES_MAX / 3);
+    let small = [(); 3].map(|()| last_job(&state).unwrap());
+    assert_eq!(SummaryJob::batch_len(&small), 2);
+
+    grow(&mut state, SMALL_BYTES_MAX);
+    assert!(last_job(&state).is_none());
+    let owned = index_mut(&mut state.indexes, 0, CLAIM).unwrap();
+    owned.backlog.add(4 * owned.index.entries());
+    let large = [(); 2].map(|()| last_job(&state).unwrap());
+    assert_eq!(SummaryJob::batch_len(&large), 1);
 }

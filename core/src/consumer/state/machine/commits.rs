@@ -52,6 +52,7 @@ impl State {
             // The outputs of a redrive and the record that finishes it belong to one commit.
             self.take_control_writes(false, effects);
         }
+        effects.warnings.extend(self.dead_letters.check_memory(self.config.options.budget.bytes));
         let urgent = self.commits.begin();
         let partitions = self.assignment.partitions().into_iter();
         let mut snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();

@@ -105,6 +105,7 @@ impl State {
             records_max: budget.records,
             bytes: load.held.bytes,
             bytes_max: budget.bytes,
+            dead_letter_index_bytes: self.dead_letters.index_bytes(),
         };
         let health = self.health(now.0);
         let chains = self.executor.chains();

@@ -2,6 +2,7 @@
 //!
 //! A summary is only a cache. A load that uses it either finds what a load of all letters finds, or gives up.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
@@ -10,16 +11,17 @@ use super::IndexBuilder;
 use crate::dead_letter::control::{ControlRecord, Target};
 use crate::dead_letter::encoding::{Encode, encode_as, encode_fields};
 use crate::dead_letter::index::group::digest;
-use crate::dead_letter::index::{Command, Following, Group, GroupEntry, Request};
+use crate::dead_letter::index::{Command, Following, Group, GroupEntry, GroupTable, Request};
 use crate::types::{Epoch, Offset};
 
 /// The fields of an [`IndexBuilder`], as far as they concern unfinished letters.
 #[derive(Debug)]
-pub(in crate::dead_letter) struct IndexSummary {
+pub(in crate::dead_letter) struct IndexSummary<'a> {
     claims: Vec<(Offset, Epoch)>,
     last_source: Option<Offset>,
     crashes: u32,
-    groups: Vec<(Group, GroupEntry)>,
+    /// Not copied in either direction, because they are most of the index.
+    groups: Cow<'a, [(Group, GroupEntry)]>,
     holes: Vec<(Offset, Offset)>,
     dead: Vec<(Offset, Offset)>,
     skips: Vec<Offset>,
@@ -31,7 +33,7 @@ pub(in crate::dead_letter) struct IndexSummary {
     commands: Vec<(Target, Request)>,
 }
 
-encode_fields!(IndexSummary {
+encode_fields!(IndexSummary<'_> {
     claims,
     last_source,
     crashes,
@@ -63,10 +65,11 @@ encode_as!(
 impl IndexBuilder {
     /// Summarizes a load of the records below `below`. `None` if it has found duplicates that the log does not name
     /// yet: the owner may take the other copy for the valid one.
-    pub(in crate::dead_letter) fn summarize(&self, below: Offset) -> Option<IndexSummary> {
+    pub(in crate::dead_letter) fn summarize(&mut self, below: Offset) -> Option<IndexSummary<'_>> {
         if !self.index.unwritten.is_empty() || !self.index.unwritten_repeats.is_empty() {
             return None;
         }
+        self.index.groups.sort();
         let (from, _) = self.index.start(below);
         let waits = |at: &Offset| from <= *at && !self.index.finished.contains(*at);
         let covers_any = |(target, request): &(Target, Request)| match target {
@@ -79,7 +82,7 @@ impl IndexBuilder {
             claims: self.index.claims.between(from, below).to_vec(),
             last_source: self.last_source,
             crashes: self.index.crashes,
-            groups: self.of_groups(&self.index.groups),
+            groups: self.index.groups.as_slice().into(),
             holes: self.holes.ranges().filter(|(_, to)| from < *to).collect(),
             dead: self.index.dead.iter().map(|(source, at)| (*source, *at)).collect(),
             skips: self.index.skips.iter().copied().filter(waits).collect(),
@@ -94,7 +97,7 @@ impl IndexBuilder {
 
     /// The values of the groups that have letters, sorted.
     fn of_groups<T: Copy>(&self, values: &HashMap<Group, T>) -> Vec<(Group, T)> {
-        let values = values.iter().filter(|(group, _)| self.index.groups.contains_key(*group));
+        let values = values.iter().filter(|(group, _)| self.index.groups.contains_key(group));
         let mut values: Vec<_> = values.map(|(group, value)| (group.clone(), *value)).collect();
         values.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         values
@@ -104,7 +107,7 @@ impl IndexBuilder {
     /// Then [see](Self::see) the later letters, and check [`is_exact`](Self::is_exact).
     pub(in crate::dead_letter) fn restore(
         &mut self,
-        summary: IndexSummary,
+        summary: IndexSummary<'_>,
         below: Offset,
         later: impl IntoIterator<Item = (Offset, ControlRecord)>,
     ) {
@@ -132,17 +135,19 @@ impl IndexBuilder {
         let finished =
             self.index.finished.ranges().flat_map(|it| it.0.max(from).get()..it.1.min(below).get());
         let mut unexplained = finished.fold(0, |sum, at| sum ^ digest(Offset::new(at)));
-        for (group, entry) in summary.groups {
+        let mut groups = summary.groups.into_owned();
+        for (_, entry) in &groups {
             if waits(&entry.last) {
                 // Only a failure of a later letter changes the entry.
                 failures.remove(&entry.first);
                 self.index.letters = self.index.letters.saturating_add(entry.letters);
                 self.index.counts.held += usize::from(entry.kind().holds());
-                self.index.groups.insert(group, entry);
             } else {
                 unexplained ^= entry.digest;
             }
         }
+        groups.retain(|(_, entry)| waits(&entry.last));
+        self.index.groups = GroupTable::from_entries(groups);
         self.index.dead.extend(summary.dead.into_iter().filter(|(_, at)| waits(at)));
         self.index.following.extend(summary.following.into_iter().filter(|(_, it)| waits(&it.at)));
         self.is_exact = unexplained == 0
@@ -160,7 +165,7 @@ impl IndexBuilder {
     }
 }
 
-impl IndexSummary {
+impl IndexSummary<'_> {
     /// The offset of each group's last letter.
     pub(in crate::dead_letter) fn last_letters(&self) -> impl Iterator<Item = Offset> {
         self.groups.iter().map(|(_, entry)| entry.last)
