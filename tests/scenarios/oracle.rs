@@ -432,8 +432,11 @@ impl<'a> Model<'a> {
 
     /// Whether a command that counted `count` letters covered exactly those that were listed.
     fn is_complete(&self, letters: &[Listed], count: u64) -> bool {
+        // The successors of a released key run without a redrive. If one has left the list, a new letter may have
+        // taken its place in the count.
         let stays = |letter: &Listed| {
-            !letter.redriving && self.records.get(&letter.id).is_none_or(|it| it.has(letter))
+            let record = self.records.get(&letter.id);
+            !letter.redriving && record.is_none_or(|it| it.has(letter) && !it.succeeded)
         };
         letters.len() as u64 == count && letters.iter().all(stays)
     }
