@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Fills the topics, runs every arm on every workload several times in turn, and writes what came out.
 
-Called by run.sh, which has built everything and started the broker. Standard library only. Writes, in --out:
-runs.csv (a row per run), summary.csv (a row per workload and arm), table.md (the same for people).
+Called by benches/run, which has built everything and started the broker. Standard library only. Writes runs.csv, with a
+row per run, in --out.
 """
 import argparse
 import csv
@@ -44,6 +44,7 @@ ARMS = {
     "prosody": PROSODY,
     "prosody-tuned": [*PROSODY, "--max-uncommitted", "1000000"],
     "rust-drain": [*RUST, "drain", *EAGER, "-X", "check.crcs=true"],
+    "rust-transactions": [*RUST, "transact", "--output", OUTPUT],
     "rust-drain-default": [*RUST, "drain"],
     "java-drain": [*JAVA, "drain"],
     "rust-serial": [*RUST, "serial", *EAGER],
@@ -83,7 +84,8 @@ WORKLOADS = [
              arms=["rust-serial", "rust-lanes", *PC, "pc-key-async-buf5000", "pc-partition-async", *PROSODIES],
              fewer={"rust-serial": 70_000, "pc-partition-async": 10_000, "prosody": 50_000}),
     workload("WOUT", records=350_000, work_us=1000, commit_interval_ms=250, note="1 ms and one output a record, exactly once",
-             arms=["procession-exactly-once", "pc-key-transactional"], fewer={"pc-key-transactional": 100_000}),
+             arms=["procession-exactly-once", "rust-transactions", "pc-key-transactional"],
+             fewer={"pc-key-transactional": 100_000}),
     workload("W10", records=100_000, work_us=10_000, note="10 ms a record",
              arms=["rust-serial", "rust-lanes", *PC, *PROSODIES], fewer={"rust-serial": 8_000, "prosody": 50_000}),
     workload("W100", records=500_000, keys=5000, round_robin=True, work_us=100_000, concurrency=5000,
@@ -131,16 +133,14 @@ class Bench:
 
     # -- the machine ------------------------------------------------------------------------------------------------
     def quiet(self):
-        """Waits for two quiet seconds in a row, as long as the budget for waiting lasts."""
-        calm = 0
+        """Waits for a quiet second, as long as the budget for waiting lasts."""
         while True:
             t, watch = time.monotonic(), Watch(self.a.broker_pid)
             time.sleep(1.0)
-            calm = calm + 1 if watch.foreign_cores() < self.a.quiet_cores and watch.own_seconds() < 0.5 else 0
-            if calm == 2 or self.waited > self.a.wait_s:
+            calm = watch.foreign_cores() < self.a.quiet_cores and watch.own_seconds() < 0.5
+            if calm or self.waited > self.a.wait_s:
                 return
-            if calm == 0:
-                self.waited += time.monotonic() - t
+            self.waited += time.monotonic() - t
 
     # -- topics -----------------------------------------------------------------------------------------------------
     def topic(self, w, records, live=False):
@@ -316,7 +316,7 @@ def resources(text):
 def ideal(w, records, filled, row):
     """The least time that any key-ordered consumer with this many slots could need, scheduling for nothing."""
     work, slots = w["work_us"] / 1e6, w["concurrency"]
-    if not work or "elapsed_s" not in row:
+    if not work or "elapsed_s" not in row or "work_ms_mean" not in row:
         return {}
     if w["slow_count"]:
         others = (records - w["slow_count"]) * work / slots
@@ -379,7 +379,6 @@ def main():
     t = time.monotonic()
     b.run([w for w in WORKLOADS if (w["name"] in only if only else w["unasked"])])
     print(f"measured in {time.monotonic() - t:.0f} s, {b.waited:.0f} s of it waiting for a quiet machine")
-    subprocess.run([sys.executable, os.path.join(HERE, "report.py"), a.out], check=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""Builds and runs the benchmarks, and regenerates their tables, CSV file and plot.
+"""Builds and runs the benchmarks, and regenerates their tables and CSV file.
 
 Writes benches/results.csv and the tables in benches/README.md, or for the last five cases, those of their own pages.
-Prints each result against its target, and plots that in benches/target/targets.svg.
 Cases that are not selected keep their stored figures.
 """
 
@@ -14,13 +13,12 @@ from contextlib import ExitStack
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from . import build, plot, reports, results, tables
-from .cases import CASES, Case, KafkaCase
+from . import build, reports, results, tables
+from .cases import CASES, COMPARED, LONG, Case, KafkaCase
 from .execute import Broker, Settings, measure
 from .paths import BENCHES, ROOT, TARGET
 from .reports import REPORTS, Report
 from .results import BenchmarkError, Origin, Sample
-from .targets import TARGETS
 
 RUNS_MIN = 5
 EVERY_CASE: list[Case | Report] = [*CASES, *REPORTS]
@@ -47,11 +45,13 @@ def parse_arguments() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: those with a target)")
+    add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: the main cases)")
     add("--peers", action="store_true", help="also measure the Kafka peers, which takes much longer")
+    add("--skip", action="append", default=[], metavar="ARM", help="keep the stored figures of this Kafka arm")
+    add("--compare", type=Path, metavar="PROGRAM", help="also run this build of kafka-arm; its figures are only printed")
     add("--tenants", action="store_true", help="the same as the pattern 'tenants*'")
     add("--runs", type=int, help=f"runs of each contender (default and minimum: {RUNS_MIN})")
-    add("--redraw", action="store_true", help="only regenerate the tables and the plot from the CSV file")
+    add("--redraw", action="store_true", help="only regenerate the tables from the CSV file")
     add("--bin-dir", type=Path, help="use the Rust programs in this folder instead of building them")
     add("--smoke", action="store_true", help="one tiny run; writes only to benches/target/smoke")
     args = parser.parse_args()
@@ -75,8 +75,9 @@ def run(args: argparse.Namespace) -> None:
     selected = select(args.cases, args.smoke)
     folder = build.prepare([case for case in selected if isinstance(case, Case)], args.peers, args.bin_dir)
     reports.prepare([case for case in selected if isinstance(case, Report)])
-    settings, origin = Settings(folder, args.runs, args.peers, args.smoke), Origin.current()
-    failed, begun = [], time.monotonic()
+    compared = args.compare and args.compare.resolve()
+    settings = Settings(folder, args.runs, args.peers, args.smoke, tuple(args.skip), compared)
+    failed, begun, origin = [], time.monotonic(), Origin.current()
     with ExitStack() as stack:
         broker = None
         for case in selected:
@@ -94,11 +95,13 @@ def run(args: argparse.Namespace) -> None:
                 print(f"{case.name} failed: {error}", file=sys.stderr)
                 failed.append(case.name)
                 continue
-            kept = case.peers if isinstance(case, KafkaCase) and not args.peers else ()
-            samples = [s for s in samples if s.case != case.name or s.contender in kept] + measured
+            print(f"\n{tables.details([case], measured)}\n", flush=True)
+            kept = {*case.arms, *case.peers} - {*settings.arms(case)} if isinstance(case, KafkaCase) else set()
+            samples = [s for s in samples if s.case != case.name or s.contender in kept]
+            samples += [s for s in measured if s.contender != COMPARED]
             results.write(output.data, samples)
             output.draw(samples)
-    print(f"\n{tables.targets(samples)}\n\nMeasured in {time.monotonic() - begun:.0f} s. See {output.page}")
+    print(f"Measured in {time.monotonic() - begun:.0f} s. See {output.page}")
     if failed:
         raise BenchmarkError(f"these cases failed and keep their stored figures: {' '.join(failed)}")
 
@@ -109,7 +112,7 @@ def select(patterns: list[str], smoke: bool) -> list[Case | Report]:
     for pattern in patterns:
         if not any(fnmatchcase(case.name, pattern) for case in available):
             raise BenchmarkError(f"no case {pattern}{' with --smoke' if smoke else ''}; see --help")
-    patterns = patterns or [target.case for target in TARGETS]
+    patterns = patterns or [case.name for case in CASES if case.name not in LONG]
     return [case for case in available if any(fnmatchcase(case.name, pattern) for pattern in patterns)]
 
 
@@ -119,13 +122,11 @@ class Output:
     def __init__(self, root: Path) -> None:
         self.data = root / "benches" / "results.csv"
         self.page = root / "benches" / "README.md"
-        self.plot = root / "benches" / "target" / "targets.svg"
 
     def draw(self, samples: list[Sample]) -> None:
         page = tables.insert((BENCHES / "README.md").read_text(encoding="utf-8"), samples)
-        for path, content in ((self.page, page), (self.plot, plot.draw(samples))):
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(content, encoding="utf-8")
+        self.page.parent.mkdir(parents=True, exist_ok=True)
+        self.page.write_text(page, encoding="utf-8")
 
 
 if __name__ == "__main__":

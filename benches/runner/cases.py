@@ -2,9 +2,6 @@
 
 from dataclasses import dataclass
 
-# The commit that some targets are relative to.
-BASELINE = "9b11103"
-
 BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH = "procession-benches", "postgres-bench", "sql-bench", "sharing-bench"
 HTTP_BENCH, CLI = "http-bench", "procession"
 
@@ -73,7 +70,6 @@ class Variant:
     # Appended to the names of its contenders.
     suffix: str = ""
     arguments: str = ""
-    baseline: bool = False
 
 
 @dataclass(frozen=True)
@@ -110,7 +106,6 @@ class PostgresCase(Case):
 
 RATE = ("records_per_s",)
 CONSUME = (*RATE, "cpu_ns_per_record")
-AT_BASELINE = f" at {BASELINE}"
 BATCHED = ", batched"
 APPENDERS = "procession,procession-blocking,raft-engine,okaywal,persistent-queue,raw-preallocated"
 
@@ -140,11 +135,7 @@ LOCAL = [
     LocalCase(
         "consume-warm", "Warm read, 256 B records", "consuming", CONSUME,
         "consume --runs 1", "--records 1000000", "--records 2000",
-        (
-            Variant(),
-            Variant(" stream", "--api stream --contenders procession"),
-            Variant(AT_BASELINE, "--contenders procession", baseline=True),
-        ),
+        (Variant(), Variant(" stream", "--api stream --contenders procession")),
     ),
     LocalCase(
         "consume-cold", "Cold read, 4 KiB records", "consuming", CONSUME,
@@ -187,7 +178,6 @@ LOCAL = [
     LocalCase(
         "open", "Opening a log", "open", ("open_ms",),
         "open --runs 1", "--sizes-gb 0.1,1,4", "--sizes-gb 0.1",
-        (Variant(), Variant(AT_BASELINE, baseline=True)),
     ),
     LocalCase(
         "memory", "1,000,000 waiting or 100,000 parked groups", "memory", ("above_payload_mb", "above_open_logs_mb"),
@@ -207,6 +197,8 @@ LOCAL = [
 OURS, SLOTS, BARE = "procession", "procession-slots", "rust-drain"
 PARALLEL_CONSUMER, LANES = "pc-key-async", "rust-lanes"
 EXACTLY_ONCE, TRANSACTIONAL = "procession-exactly-once", "pc-key-transactional"
+# The arm that --compare adds.
+COMPARED = "compared"
 PEERS = ("prosody", "prosody-tuned", PARALLEL_CONSUMER)
 COST = ("cpu_s", "rss_mb")
 IDEAL = ("ratio_to_ideal", "ratio_to_measured_ideal")
@@ -247,7 +239,7 @@ KAFKA = [
     ),
     KafkaCase(
         "kafka-exactly-once", "1 ms and one output, exactly once", "kafka-exactly-once", (*RATE, *COST),
-        "WOUT", (OURS, EXACTLY_ONCE), (TRANSACTIONAL,),
+        "WOUT", (OURS, EXACTLY_ONCE, "rust-transactions"), (TRANSACTIONAL,),
     ),
     KafkaCase(
         "kafka-crash", "A crash behind a stuck record", "kafka-crash", ("redelivered",),
@@ -316,3 +308,6 @@ SQL = [
 ]
 
 CASES: list[Case] = [*LOCAL, *POSTGRES, *SQL, *KAFKA]
+
+# These take 30 minutes each, so they run only when they are named.
+LONG = ("postgres-snapshot", "postgres-steady")

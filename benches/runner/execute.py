@@ -3,6 +3,7 @@
 import csv
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -14,8 +15,7 @@ from pathlib import Path
 from typing import Self
 
 from . import queues
-from .build import BASELINE_BENCHMARKS
-from .cases import BENCHMARKS, Case, KafkaCase, LocalCase, PostgresCase, Variant
+from .cases import BENCHMARKS, COMPARED, Case, KafkaCase, LocalCase, PostgresCase, Variant
 from .machine import Watch
 from .paths import KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
@@ -30,6 +30,13 @@ class Settings:
     runs: int
     peers: bool
     smoke: bool
+    # Kafka arms that are not measured.
+    skipped: tuple[str, ...]
+    # Another build of `kafka-arm`.
+    compared: Path | None
+
+    def arms(self, case: KafkaCase) -> list[str]:
+        return [arm for arm in case.arms + (case.peers if self.peers else ()) if arm not in self.skipped]
 
 
 class Broker:
@@ -78,7 +85,7 @@ def measure(case: Case, settings: Settings, broker: Broker | None, origin: Origi
 
 
 def measure_locally(case: LocalCase, settings: Settings, origin: Origin) -> list[Sample]:
-    """Asks for one run at a time, to get each run's figures and to alternate between binaries."""
+    """Asks for one run at a time, to get each run's figures and to alternate between variants."""
     arguments = f"{case.command} {case.smoke if settings.smoke else case.size}".split()
     # A prebuilt binary would otherwise write to the folder that it was built in.
     arguments += [] if arguments[0] == "executor" or case.program != BENCHMARKS else ["--dir", str(TARGET / "bench-data")]
@@ -99,7 +106,7 @@ def call(
     case: LocalCase, variant: Variant, settings: Settings, arguments: list[str]
 ) -> list[tuple[str, dict[str, float]]]:
     """The name and the figures of each contender."""
-    program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else case.program)
+    program = settings.programs / case.program
     output = subprocess.check_output([str(program), *arguments, *variant.arguments.split()], text=True)
     lines = [line for line in map(fields, output.splitlines()) if figures(case, line)]
     if not lines:
@@ -146,9 +153,12 @@ def postgres() -> Iterator[tuple[str, int]]:
 
 
 def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
-    arms = case.arms + (case.peers if settings.peers else ())
+    arms = settings.arms(case)
     out = TARGET / "kafka" / case.name
     command = [sys.executable, str(KAFKA / "measure.py"), *broker.arguments, "--out", str(out)]
+    if settings.compared:
+        command += ["--extra", f"{COMPARED}={shlex.quote(str(settings.compared))}"]
+        arms.append(COMPARED)
     command += ["--only", case.workload, "--arms", "|".join(arms), "--reps", str(settings.runs)]
     if settings.smoke:
         command += ["--records-max", "2000", "--wait-s", "-1", "--attempts", "1"]
@@ -173,7 +183,8 @@ def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin
 def problem(row: dict[str, str]) -> str:
     if row["failed"]:
         return "failed"
-    if int(row["reordered"]) or int(row["overlaps"]):
+    # An arm that only produces has no order to check.
+    if int(row["reordered"] or 0) or int(row["overlaps"] or 0):
         return "out of order"
     return "disturbed" if row["disturbed"] == "1" else ""
 

@@ -3,17 +3,14 @@
 import re
 from collections import Counter
 
-from .cases import AT_BASELINE, CASES, HEADINGS, Case, KafkaCase
+from .cases import CASES, COMPARED, HEADINGS, Case, KafkaCase
 from .results import BenchmarkError, Sample, Spread
-from .targets import TARGETS, Target
 
 MARKED = re.compile(r"(<!-- table: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
 UNMEASURED = "Not measured"
 
 
 def insert(page: str, samples: list[Sample]) -> str:
-    # The page shows current figures. The baseline serves only the targets.
-    samples = [s for s in samples if not s.contender.endswith(AT_BASELINE)]
     contents = {"origin": origin(samples)}
     for name in {case.table for case in CASES}:
         contents[name] = details([case for case in CASES if case.table == name], samples)
@@ -31,21 +28,6 @@ def origin(samples: list[Sample]) -> str:
     return f"Measured {'; '.join(origins)}. Runs per figure: {count}."
 
 
-def targets(samples: list[Sample]) -> str:
-    rows = [[t.path, t.unit, result(t, t.result(samples)), goal(t), f"`{t.case}`"] for t in TARGETS]
-    return table(["Path", "Figure", "Result", "Target", "Case"], "|---|---|--:|--:|---|", rows)
-
-
-def result(target: Target, spread: Spread | None) -> str:
-    if spread is None:
-        return UNMEASURED
-    return cell(spread) if target.is_met(spread.median) else f"**{cell(spread)}**"
-
-
-def goal(target: Target) -> str:
-    return f"{'≤' if target.is_upper_limit else '≥'} {target.goal:g}"
-
-
 def details(cases: list[Case], samples: list[Sample]) -> str:
     keys = list(dict.fromkeys(key for case in cases for key in case.keys))
     rows = []
@@ -53,7 +35,7 @@ def details(cases: list[Case], samples: list[Sample]) -> str:
         own = [s for s in samples if s.case == case.name]
         names = list(dict.fromkeys(s.contender for s in own))
         if isinstance(case, KafkaCase):
-            names = [arm for arm in case.arms + case.peers if arm in names]
+            names = [arm for arm in (*case.arms, *case.peers, COMPARED) if arm in names]
         for index, name in enumerate(names):
             runs = [s for s in own if s.contender == name]
             spreads = [Spread.of([s.figures[key] for s in runs if key in s.figures]) for key in keys]

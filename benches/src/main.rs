@@ -20,7 +20,6 @@ mod memory;
 mod open;
 mod process;
 mod report;
-mod slots;
 mod syncs;
 mod workers;
 
@@ -45,7 +44,6 @@ enum Command {
     Latency(latency::Args),
     Memory(memory::Args),
     Open(open::Args),
-    Slots(slots::Args),
     Workers(workers::Args),
     #[command(hide = true)]
     Child(child::Args),
@@ -62,7 +60,6 @@ fn main() -> anyhow::Result<()> {
         Command::Latency(args) => latency::run(&args),
         Command::Memory(args) => memory::run(&args),
         Command::Open(args) => open::run(&args),
-        Command::Slots(args) => slots::run(&args),
         Command::Workers(args) => workers::run(&args),
         Command::Child(args) => child::run(args),
     }

@@ -31,8 +31,8 @@
 //! reproduce the behaviour of an existing slot-based consumer during a migration.
 //!
 //! # Performance
-//! Speed-up over serial processing, simulated in virtual time without other overhead (the `slots`
-//! command in `benches/`: 16 records per batch, 64 slots, 10 ms turns, concurrency 16):
+//! Speed-up over serial processing, simulated in virtual time without other overhead (16 records
+//! per batch, 64 slots, 10 ms turns, concurrency 16):
 //!
 //! | Records | `Slots` | `Chains` |
 //! |---|---|---|
