@@ -209,7 +209,9 @@ pub(super) fn error(kind: ErrorKind, info: &LogInfo, partition: Partition) -> Er
     Error::new(kind, format!("append to log \"{}\"", info.name)).in_partition(partition)
 }
 
-impl Outgoing for InFlightRecord {
+// SAFETY: the record leaves `State::Pending` only with its report, or when no client holds it.
+#[expect(unsafe_code, reason = "librdkafka borrows the payload")]
+unsafe impl Outgoing for InFlightRecord {
     fn requests_before(&self) -> &AtomicU64 {
         &self.requests_before
     }

@@ -445,7 +445,9 @@ impl From<CallError> for TransactionFailure {
     }
 }
 
-impl Outgoing for Output {
+// SAFETY: an `Output` owns its record, and never changes it.
+#[expect(unsafe_code, reason = "librdkafka borrows the payload")]
+unsafe impl Outgoing for Output {
     fn topic(&self) -> usize {
         self.emitted.log
     }

@@ -1,7 +1,7 @@
 //! Direct calls to librdkafka, for what the `rdkafka` wrapper omits: EOF offsets, batch polling,
 //! commit ids, unchecked error codes, and waking a poll from another thread.
 //!
-//! All `unsafe` code of this crate is here.
+//! All `unsafe` code of this crate is here, apart from the implementations of [`Outgoing`].
 
 #![expect(unsafe_code, reason = "calls into librdkafka; each has a SAFETY comment")]
 

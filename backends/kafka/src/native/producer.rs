@@ -25,7 +25,11 @@ use crate::support::errors::{is_auth_failure, is_throttling, kind_of};
 use crate::support::logging::log_transient;
 
 /// A record that a [`Producer`] holds until its delivery report.
-pub(crate) trait Outgoing: Send + Sync {
+///
+/// # Safety
+/// librdkafka reads the payload without copying it. The payload that [`with_record`](Self::with_record) passes must
+/// stay allocated and unchanged until the record is reported, if `send` has succeeded.
+pub(crate) unsafe trait Outgoing: Send + Sync {
     /// The index of its topic among those of the producer.
     fn topic(&self) -> usize {
         0
@@ -35,7 +39,6 @@ pub(crate) trait Outgoing: Send + Sync {
     fn requests_before(&self) -> &AtomicU64;
 
     /// Calls `send` with the partition, the record and its time in milliseconds (0 for "now").
-    /// The payload is not copied, so it must stay in place until the record is reported.
     fn with_record(
         &self,
         send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>,
