@@ -126,6 +126,8 @@ impl JoinConfig {
             // idle.
             ("fetch.queue.backoff.ms", "10"),
             ("queued.max.messages.kbytes", "16384"),
+            // That counts only payloads. librdkafka adds about 400 bytes to each record, and would queue 100,000.
+            ("queued.min.messages", "16384"),
             ("fetch.wait.max.ms", fetch_wait.as_str()),
             ("client.id", self.client_id.as_str()),
         ];
