@@ -32,6 +32,7 @@ use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
 use crate::support::lock;
+use crate::support::wording::{CHANGED_ID, NO_CONSUMER_PROTOCOL};
 
 /// How often leaving checks the member id. No event says that it was cleared.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(10);
@@ -97,7 +98,12 @@ impl GroupClient {
     pub(crate) fn join(config: &Config, topics: &[String]) -> KafkaResult<(Self, Feed)> {
         let is_debugging = config.get("debug").is_some();
         let (mut config, rebootstrap) = Rebootstrap::enable(config);
-        config.debug("topic");
+        // `on_log` needs these lines. `topic` has its line too, but also a dozen for each partition that starts or
+        // stops, and queuing each of them takes time in proportion to those before it.
+        config.debug("metadata");
+        if config.get("group.protocol") == Some("consumer") {
+            config.debug("cgrp");
+        }
         let native = config.create_native_config()?;
         // SAFETY: the configuration is ours until the client takes it over. Each callback is given the
         // context of the client, an `MemberContext`, which lives as long as the client.
@@ -473,7 +479,8 @@ unsafe extern "C" fn failed(
     }
 }
 
-/// The log callback. librdkafka continues at the old position in a recreated topic, and says so only in a debug line.
+/// The log callback. Only debug lines say that librdkafka continues at the old position in a recreated topic, or that
+/// it will look forever for a coordinator that has KIP-848.
 unsafe extern "C" fn on_log(
     client: *const bindings::rd_kafka_t,
     level: c_int,
@@ -486,8 +493,14 @@ unsafe extern "C" fn on_log(
     unsafe {
         if level == DEBUG && !client.is_null() {
             let context = &*bindings::rd_kafka_opaque(client).cast::<MemberContext>();
-            if let Some(topic) = CStr::from_ptr(line).to_str().ok().and_then(recreated_in) {
+            let line = CStr::from_ptr(line).to_str().unwrap_or_default();
+            if let Some(topic) = recreated_in(line) {
                 context.recreated.get_or_init(|| topic.to_owned());
+            }
+            if line.ends_with(NO_CONSUMER_PROTOCOL) {
+                // librdkafka must not be called from here, so the poll is not woken. It times out soon.
+                let (code, reason) = (Code::UnsupportedFeature, NO_CONSUMER_PROTOCOL.to_owned());
+                lock(&context.events).push_back(EventKind::Failed { code, reason, location: None });
             }
             if !context.is_debugging {
                 return;
@@ -499,7 +512,7 @@ unsafe extern "C" fn on_log(
 
 /// The topic in "Topic NAME changed id from OLD to NEW", unless either id is the zero that means unknown.
 fn recreated_in(line: &str) -> Option<&str> {
-    let (before, ids) = line.split_once(" changed id from ")?;
+    let (before, ids) = line.split_once(CHANGED_ID)?;
     before.rsplit(' ').next().filter(|_| !ids.contains("AAAAAAAAAAAAAAAAAAAAAA"))
 }
 

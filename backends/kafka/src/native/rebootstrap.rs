@@ -11,6 +11,7 @@ use rdkafka::client::{Client, ClientContext};
 
 use super::event::Event;
 use crate::config::Config;
+use crate::support::wording::{SOURCE_FIELD, STATE_AGE_FIELD, STATE_FIELD};
 
 /// A client's bootstrap servers. Only for clients that are polled continuously: otherwise
 /// statistics events accumulate.
@@ -72,12 +73,12 @@ impl Rebootstrap {
 
 /// A dropped broker stays in the statistics while librdkafka holds a reference to it, in the state `INIT`.
 fn has_usable_broker(statistics: &str) -> bool {
-    let brokers = statistics.split("\"source\":").skip(1);
+    let brokers = statistics.split(SOURCE_FIELD).skip(1);
     let mut known =
         brokers.filter(|it| it.starts_with("\"learned") || it.starts_with("\"configured"));
     known.any(|broker| {
-        let age = field(broker, "\"stateage\":").and_then(|micros| micros.parse::<u64>().ok());
-        field(broker, "\"state\":") != Some("\"INIT\"") || age.is_none_or(|it| it < IDLE_MICROS_MAX)
+        let age = field(broker, STATE_AGE_FIELD).and_then(|micros| micros.parse::<u64>().ok());
+        field(broker, STATE_FIELD) != Some("\"INIT\"") || age.is_none_or(|it| it < IDLE_MICROS_MAX)
     })
 }
 

@@ -3,33 +3,35 @@
 use procession_core::{Error, ErrorKind};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
+use super::wording;
+
 /// Fragments of librdkafka's configuration errors, and the advice to append. The first match wins.
 const ADVICE: &[(&str, &str)] = &[
     (
-        "enable.idempotence",
+        wording::IDEMPOTENCE,
         "idempotence is always enabled, because retries could otherwise reorder records; \
          remove the conflicting property",
     ),
     (
-        "SASL mechanism GSSAPI",
+        wording::NO_GSSAPI,
         "GSSAPI (Kerberos) is the default `sasl.mechanism`; set another mechanism, or enable \
          the feature `kafka-gssapi` of `procession` (`gssapi` of `procession-kafka`)",
     ),
     (
-        "No provider for SASL mechanism",
+        wording::NO_SASL_PROVIDER,
         "enable the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
     ),
     (
-        "OpenSSL not available",
+        wording::NO_OPENSSL,
         "TLS requires the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
     ),
     (
-        "libzstd not available",
+        wording::NO_ZSTD,
         "the dynamically linked librdkafka lacks zstd; use the bundled one or another codec",
     ),
-    ("OIDC depends on libcurl", "fetch the token in `KafkaOptions::oauth_token` instead"),
+    (wording::NO_CURL, "fetch the token in `KafkaOptions::oauth_token` instead"),
     (
-        "No SASL mechanism using callbacks",
+        wording::NO_SASL_CALLBACKS,
         "`oauth_token` needs `security.protocol` SASL_SSL or SASL_PLAINTEXT",
     ),
 ];
@@ -240,11 +242,12 @@ pub(crate) fn is_auth_failure(code: Code, reason: &str) -> bool {
 /// handshake, or a token refresh failed and will be retried. Only the text tells them apart.
 pub(crate) fn is_transient_auth_error(code: Code, reason: &str) -> bool {
     let transient = [
-        "handshake failed: Local: ",
-        "Disconnected",
+        wording::LOCAL_HANDSHAKE_FAILURE,
+        wording::DISCONNECTED,
+        wording::NO_TOKEN,
+        // The operating system's.
         "Connection reset",
         "Broken pipe",
-        "Failed to acquire SASL OAUTHBEARER token",
         // Amazon MSK's limit on the rate of connections.
         "Too many connects",
     ];

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::wording::{NO_BROKERS, PROPERTY_IGNORED, THREAD_END, THREAD_START, TIME_IN_STATE};
+
 /// How long a repeated failure is logged only at `DEBUG`.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 /// The most failures that are remembered. Further ones are always logged.
@@ -43,7 +45,7 @@ pub(crate) fn log_transient(code: Option<Code>, reason: &str) {
 pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
     // Every client gets all of the user's properties, and the one that validates them has no brokers.
     let expected = facility == "CONFWARN"
-        && (message.contains("will be ignored by this") || message.contains("`bootstrap.servers`"));
+        && (message.contains(PROPERTY_IGNORED) || message.contains(NO_BROKERS));
     let level = match (facility, level) {
         _ if expected => RDKafkaLogLevel::Debug,
         // A failed connection is retried. Whatever it makes fail returns its own error.
@@ -82,9 +84,10 @@ struct RecentFailures(BTreeMap<String, Instant>);
 impl RecentFailures {
     fn is_repeat(&mut self, message: &str, now: Instant) -> bool {
         // Removes the parts that vary: "[thrd:name]: failure (after 3ms in state CONNECT)".
-        let thread = message.strip_prefix("[thrd:").and_then(|rest| rest.split_once("]: "));
+        let thread =
+            message.strip_prefix(THREAD_START).and_then(|rest| rest.split_once(THREAD_END));
         let failure = thread.map_or(message, |(_, failure)| failure);
-        let failure = failure.rsplit_once(" (after ").map_or(failure, |(failure, _)| failure);
+        let failure = failure.rsplit_once(TIME_IN_STATE).map_or(failure, |(failure, _)| failure);
         self.0.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_AFTER);
         let is_repeat = self.0.contains_key(failure);
         if !is_repeat && self.0.len() < RECENT_MAX {

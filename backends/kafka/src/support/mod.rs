@@ -6,6 +6,7 @@ pub(crate) mod errors;
 pub(crate) mod logging;
 pub(crate) mod pool;
 pub(crate) mod timestamps;
+pub(crate) mod wording;
 
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};

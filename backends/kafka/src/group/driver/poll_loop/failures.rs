@@ -8,6 +8,7 @@ use rdkafka::TopicPartitionList;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::PollLoop;
+use crate::config::Protocol;
 use crate::group::driver::join::RECREATED_HINT;
 use crate::native::PartitionOffset;
 use crate::support::errors::{from_code, is_auth_failure, is_transient_auth_error, kind_of};
@@ -19,6 +20,9 @@ const LOOKUP_BACKOFF: Duration = Duration::from_millis(200);
 /// How to continue after truncation.
 const SEEK_HINT: &str = "use `procession seek` to move the subscription to a time before the \
      election, or to an offset from which it may continue";
+
+/// What to do if the brokers lack KIP-848.
+const OLD_BROKER_HINT: &str = "`Protocol::Consumer` needs Kafka 4.0 or later; upgrade the brokers, or choose another protocol";
 
 impl PollLoop {
     pub(super) fn on_error(
@@ -83,7 +87,13 @@ impl PollLoop {
                         format!("consume for subscription \"{}\"", self.join_config.group),
                     ),
                 };
-                self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
+                let hint = match (self.join_config.options.protocol, code) {
+                    (Protocol::Consumer, Code::UnsupportedFeature | Code::UnsupportedVersion) => {
+                        format!("{reason}; {OLD_BROKER_HINT}")
+                    }
+                    _ => hint(code, reason),
+                };
+                self.inlet.event(Event::Failed(error.with_hint(hint)));
                 // The join was refused, so leaving need not wait for it.
                 self.assignment.join_failed();
                 if fatal.is_some() {

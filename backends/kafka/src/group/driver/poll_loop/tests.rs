@@ -1,4 +1,4 @@
-//! How position errors from librdkafka affect the run.
+//! How position errors from librdkafka affect the run, and what a member leaves in librdkafka's queue.
 
 use procession_core::{
     Epoch, ErrorKind, Headers, LogId, Partition, Record, RoutingEpoch, Stored, Timestamp,
@@ -175,4 +175,48 @@ fn a_record_of_a_newer_leader_below_the_committed_offset_ends_the_run() {
     run_while(&mut driver, true);
     let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(2))));
+}
+
+/// Assigns the partitions of a topic that the member does not subscribe to, so that no rebalance interferes. Returns
+/// the length of the queue, a moment after it has reached `at_least`.
+fn queued_unpolled(driver: &PollLoop, partitions: i32, at_least: usize) -> usize {
+    let mut list = TopicPartitionList::new();
+    for partition in 0..partitions {
+        list.add_partition_offset("other", partition, KafkaOffset::Offset(0)).unwrap();
+    }
+    driver.client.incremental_assign(&list).unwrap();
+    let (queue, deadline) = (driver.client.queue(), Instant::now() + Duration::from_secs(60));
+    while queue.len() < at_least {
+        assert!(Instant::now() < deadline, "only {} events", queue.len());
+        thread::park_timeout(Duration::from_millis(10));
+    }
+    thread::park_timeout(Duration::from_millis(500));
+    let queued = queue.len();
+    driver.client.incremental_unassign(&list).unwrap();
+    queued
+}
+
+/// Log lines are inserted by a linear search, so many of them make a restart quadratic in the partitions.
+#[test]
+fn starting_a_partition_queues_few_log_lines() {
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("other", 200, 1).unwrap();
+    let queued = queued_unpolled(&driver(&cluster).0, 200, 200);
+    assert!(queued < 10 * 200, "{queued} events");
+}
+
+#[test]
+fn small_records_are_prefetched_by_their_number() {
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("other", 1, 1).unwrap();
+    let mut config = ClientConfig::new();
+    let producer: BaseProducer =
+        config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
+    for _ in 0..60_000 {
+        producer.send(BaseRecord::<(), str>::to("other").payload("x")).unwrap();
+    }
+    producer.flush(Duration::from_secs(60)).unwrap();
+    // The mock cluster returns one batch of at most 10,000 records for each fetch.
+    let queued = queued_unpolled(&driver(&cluster).0, 1, 16_384);
+    assert!(queued < 30_000, "{queued} events");
 }
