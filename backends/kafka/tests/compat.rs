@@ -103,8 +103,8 @@ fn with_topic_id(metadata: &str, id: u32) -> String {
 /// The topic's UUID, folded to 32 bits as in `pr1`. The rdkafka crate does not expose it.
 fn topic_id(brokers: &str, topic: &str) -> u32 {
     let name = [&[topic.len() as u8 + 1], topic.as_bytes()].concat();
-    // Metadata (key 3) version 12, correlation id 1, no client id, no tags.
-    let header = [0, 3, 0, 12, 0, 0, 0, 1, 0xff, 0xff, 0];
+    // Metadata (key 3) version 11, correlation id 1, no client id, no tags.
+    let header = [0, 3, 0, 11, 0, 0, 0, 1, 0xff, 0xff, 0];
     // One topic, by name, with all flags off.
     let request = [&header[..], &[2], &[0; 16], &name, &[0; 4]].concat();
     let mut stream = TcpStream::connect(brokers.split(',').next().unwrap()).unwrap();

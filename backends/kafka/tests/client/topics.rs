@@ -53,7 +53,7 @@ fn a_topic_that_cannot_be_created_fails_with_the_reason() {
     ] {
         let error = options.connect_blocking().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error:?}");
-        assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.to_string().to_lowercase().contains(reason), "{error}");
     }
 }
 

@@ -15,6 +15,8 @@ use crate::QUICK;
 use crate::proxy::Proxy;
 use crate::support::{Cluster, PATIENCE, Site, broker, sleep};
 
+const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
+
 fn proxied(purpose: &str) -> (Cluster, Arc<Proxy>, Site) {
     let cluster = Cluster::new(1);
     cluster.faults().apiversion(Api::Fetch, Some(0), Some(4)).unwrap();
@@ -149,9 +151,19 @@ fn a_chosen_fetch_wait_that_returns_nothing_is_reported() {
     member.leave();
 }
 
+/// librdkafka would look for another coordinator forever, and says why only in a debug line.
+#[test]
+fn the_consumer_protocol_is_refused_before_kafka_4() {
+    let cluster = Cluster::new(1);
+    cluster.keep_first_version(CONSUMER_GROUP_HEARTBEAT);
+    let site = Site::mocked(&cluster, "old", 1).protocol(Protocol::Consumer);
+    let error = site.join("m1", QUICK).end().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+    assert!(error.to_string().contains("needs Kafka 4.0"), "{error}");
+}
+
 #[test]
 fn a_member_that_has_lost_its_session_is_not_ready_until_it_has_joined_again() {
-    const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
     for (protocol, heartbeat, join) in [
         (Protocol::Cooperative, Api::Heartbeat as i16, Api::JoinGroup as i16),
         (Protocol::Eager, Api::Heartbeat as i16, Api::JoinGroup as i16),

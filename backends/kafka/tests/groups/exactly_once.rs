@@ -22,7 +22,9 @@ use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 use rdkafka::{ClientConfig, TopicPartitionList};
 
-use crate::support::{Admin, Cluster, Member, PATIENCE, Site, Step, broker, proxy, sleep};
+use crate::support::{
+    Admin, Cluster, Member, PATIENCE, Site, Step, broker, broker_has, proxy, sleep, supported,
+};
 use crate::{Door, QUICK};
 
 const KEYS: usize = 20;
@@ -409,8 +411,8 @@ fn handoffs_commit_outputs_with_their_offsets_under_every_protocol() {
         pipe.finish([]);
         assert_eq!(pipe.site.story.repeats(), 0, "{protocol:?}");
     };
-    let protocols = [Protocol::Cooperative, Protocol::Eager, Protocol::Consumer];
-    thread::scope(|scope| protocols.into_iter().for_each(|it| _ = scope.spawn(move || run(it))));
+    let protocols = supported([Protocol::Cooperative, Protocol::Eager, Protocol::Consumer]);
+    thread::scope(|scope| protocols.for_each(|it| _ = scope.spawn(move || run(it))));
 }
 
 #[test]
@@ -491,7 +493,11 @@ fn a_fenced_producer_stops_no_member_and_repeats_no_handler() {
 fn an_output_that_the_broker_refuses_fails_its_record_and_publishes_none_of_its_outputs() {
     let mut pipe = Pipe::new("refused");
     pipe.target = Site::at(broker(), "small").set("compression.type", "lz4");
-    let limits = [("max.message.bytes", "50000"), ("message.timestamp.after.max.ms", "600000")];
+    let time_limit = match broker_has("a limit for future timestamps alone", [3, 6]) {
+        true => "message.timestamp.after.max.ms",
+        false => "message.timestamp.difference.max.ms",
+    };
+    let limits = [("max.message.bytes", "50000"), (time_limit, "600000")];
     block_on(Admin::new(&broker()).create(&pipe.target.topic, 3, &limits));
     // With compression, only the broker knows whether a record fits.
     pipe.output = Output::new(pipe.target.log());

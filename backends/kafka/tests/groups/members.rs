@@ -8,16 +8,33 @@ use futures::executor::block_on;
 use procession_core::{Budget, Consumer, Error, ErrorKind, Turn, Warning};
 use procession_kafka::{KafkaLog, Protocol};
 
-use crate::support::{Member, PATIENCE, Site, Step, sleep};
+use crate::support::{
+    Member, PATIENCE, Site, Step, broker_has_consumer_protocol, sleep, supported,
+};
 
 const QUICK: Duration = Duration::from_millis(2);
 const PROTOCOLS: [Protocol; 2] = [Protocol::Cooperative, Protocol::Eager];
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_consumer_protocol_works_or_names_the_version_that_it_needs() {
+    let site = Site::new(&crate::support::broker(), "protocol", 1).protocol(Protocol::Consumer);
+    let records = site.fill(1, 1);
+    let result = site.run(site.builder("m1").until_end(), |_| async {}).end();
+    if broker_has_consumer_protocol() {
+        assert_eq!(result.unwrap().records_done, records as u64);
+    } else {
+        let error = result.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+        assert!(error.to_string().contains("needs Kafka 4.0"), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_is_handled_once_and_in_order_and_a_next_run_finds_nothing_left() {
     let brokers = crate::support::broker();
-    for protocol in [Protocol::Cooperative, Protocol::Eager, Protocol::Consumer] {
+    for protocol in supported([Protocol::Cooperative, Protocol::Eager, Protocol::Consumer]) {
         let site = Site::new(&brokers, "once", 8).protocol(protocol);
         let records = site.fill(50, 20);
         let run = |name| {

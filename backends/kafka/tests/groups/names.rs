@@ -6,14 +6,14 @@ use futures::executor::block_on;
 use procession_core::Handle;
 use procession_kafka::Protocol;
 
-use crate::support::{Cluster, Site, broker};
+use crate::support::{Cluster, Site, broker, supported};
 
 const NAME: &str = "<b>\"web 1\"</b>";
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn members_name_the_owners_of_two_topics_and_keep_a_chosen_client_id() {
-    for protocol in [Protocol::Cooperative, Protocol::Consumer] {
+    for protocol in supported([Protocol::Cooperative, Protocol::Consumer]) {
         let site = Site::new(&broker(), "named", 2).protocol(protocol);
         let other = Site::new(&broker(), "named-too", 2);
         assert!(block_on(site.log().members(&site.subscription)).unwrap().is_empty());

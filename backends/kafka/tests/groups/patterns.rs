@@ -12,7 +12,7 @@ use procession_core::{
 };
 use procession_kafka::{KafkaLog, KafkaOptions, Protocol};
 
-use crate::support::{Admin, Member, broker, topic_name};
+use crate::support::{Admin, Member, broker, broker_has_consumer_protocol, topic_name};
 
 /// The topics whose names begin with one prefix, and what the members of their subscription have seen.
 struct Topics {
@@ -162,7 +162,9 @@ fn a_static_cooperative_member_follows_topics_that_come_and_go() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_of_the_consumer_protocol_follows_topics_that_come_and_go() {
-    follows_topics(|options| searching_often(options).protocol(Protocol::Consumer));
+    if broker_has_consumer_protocol() {
+        follows_topics(|options| searching_often(options).protocol(Protocol::Consumer));
+    }
 }
 
 /// The topic is replaced between two searches, and its successor is longer than the old position.

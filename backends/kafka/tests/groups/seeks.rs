@@ -8,7 +8,7 @@ use futures::executor::block_on;
 use procession_core::{NotMoved, Offset, Partition, Record, SeekReport, SeekTo, Turn};
 use procession_kafka::Protocol;
 
-use crate::support::{Member, Site, Step, sleep};
+use crate::support::{Member, Site, Step, sleep, supported};
 
 fn wait_for_turns(site: &Site, turns: usize) {
     let count = |steps: &[Step]| steps.iter().filter(|it| matches!(it, Step::Done(_))).count();
@@ -58,7 +58,7 @@ fn each_member_moves_its_own_partitions_back_and_forward() {
         );
     };
     std::thread::scope(|scope| {
-        for protocol in [Protocol::Cooperative, Protocol::Eager, Protocol::Consumer] {
+        for protocol in supported([Protocol::Cooperative, Protocol::Eager, Protocol::Consumer]) {
             scope.spawn(move || run(protocol));
         }
     });

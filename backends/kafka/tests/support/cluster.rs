@@ -56,6 +56,16 @@ impl Cluster {
         }
     }
 
+    /// Supports only version 0 of the requests with this API key, which the wrapper may not know.
+    #[expect(unsafe_code, reason = "the wrapper has no name for it")]
+    pub(crate) fn keep_first_version(&self, api_key: i16) {
+        // SAFETY: the cluster belongs to the client, which is alive.
+        unsafe {
+            let cluster = rd_kafka_handle_mock_cluster(self.0.client().native_ptr());
+            bindings::rd_kafka_mock_set_apiversion(cluster, api_key, 0, 0);
+        }
+    }
+
     /// Whether anybody asks for records of any partition in this time from now on.
     #[expect(unsafe_code, reason = "the wrapper has no name for it")]
     pub(crate) fn is_read_within(&self, time: Duration) -> bool {

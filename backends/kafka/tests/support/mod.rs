@@ -10,13 +10,16 @@ mod site;
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
+use std::io::Write;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::{Offset, Partition};
-use procession_kafka::KafkaLog;
+use procession_kafka::{KafkaLog, Protocol};
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::{ClientConfig, TopicPartitionList};
@@ -37,6 +40,31 @@ pub(crate) fn broker() -> String {
         "PROCESSION_KAFKA is not set; run `scripts/kafka run -- cargo test -p procession-kafka -- \
          --include-ignored`",
     )
+}
+
+/// Whether the brokers have `feature`, which came with the Kafka version `since`. If not, prints that its test is
+/// skipped. Brokers of an unknown version are assumed to have it.
+pub(crate) fn broker_has(feature: &str, since: [u32; 2]) -> bool {
+    let Some(version) = variable("PROCESSION_KAFKA_VERSION") else { return true };
+    let numbers: Vec<u32> = version.split('.').map(|part| part.parse().unwrap()).collect();
+    if numbers[..2] >= since[..] {
+        return true;
+    }
+    let (thread, [major, minor]) = (thread::current(), since);
+    let test = thread.name().unwrap_or("a test");
+    let line = format!("skipped on Kafka {version}: {feature} ({major}.{minor}) in {test}\n");
+    // The test harness would capture `eprintln!`.
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
+    false
+}
+
+pub(crate) fn broker_has_consumer_protocol() -> bool {
+    broker_has("the consumer protocol", [4, 0])
+}
+
+/// Those of `all` that the brokers support.
+pub(crate) fn supported<const N: usize>(all: [Protocol; N]) -> impl Iterator<Item = Protocol> {
+    all.into_iter().filter(|it| *it != Protocol::Consumer || broker_has_consumer_protocol())
 }
 
 /// A variable that `scripts/kafka` sets.
@@ -73,7 +101,16 @@ impl Admin {
         for (name, value) in properties {
             new = new.set(name, value);
         }
-        let created = self.0.create_topics([&new], &AdminOptions::new()).await.unwrap();
+        // With ZooKeeper, a deleted topic keeps its name for a while after brokers have stopped listing it.
+        let deadline = Instant::now() + PATIENCE;
+        let created = loop {
+            let created = self.0.create_topics([&new], &AdminOptions::new()).await.unwrap();
+            let is_taken = matches!(created[..], [Err((_, RDKafkaErrorCode::TopicAlreadyExists))]);
+            if !is_taken || Instant::now() > deadline {
+                break created;
+            }
+            sleep(Duration::from_millis(20)).await;
+        };
         assert_eq!(created, [Ok(topic.to_owned())]);
         self.wait_for(topic, partitions as usize);
     }
