@@ -8,8 +8,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
-use procession_sql::backend::on_connection;
-use sqlx::__rt::{sleep, spawn};
+use procession_sql::backend::{on_connection, sleep, spawn};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
 
@@ -331,7 +330,7 @@ pub(crate) fn runtime_gone() -> Error {
 /// Starts each task that it receives on the current runtime, until its senders are dropped.
 fn dispatcher() -> mpsc::UnboundedSender<BoxFuture<'static, ()>> {
     let (tasks, queue) = mpsc::unbounded::<BoxFuture<'static, ()>>();
-    drop(spawn(queue.for_each(|task| async { drop(spawn(task)) })));
+    spawn(queue.for_each(|task| async { spawn(task) }));
     tasks
 }
 

@@ -1,8 +1,10 @@
-//! Lets the logs of one pool share a connection outside the pool's limit.
+//! Lets the logs of one pool share a value or a task.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use sqlx::postgres::PgConnectOptions;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::db::Db;
 
@@ -31,5 +33,24 @@ impl<T> PerPool<T> {
         let value = Arc::new(create()?);
         values.push((pool, Arc::downgrade(&value)));
         Ok(value)
+    }
+}
+
+impl<M> PerPool<UnboundedSender<M>> {
+    /// Sends a message to the pool's task, which is started with `run` if there is none. The task's receiver closes
+    /// once the results of all calls are dropped.
+    pub(crate) fn send<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        db: &Db,
+        message: M,
+        run: impl FnOnce(Db, UnboundedReceiver<M>) -> F,
+    ) -> Arc<UnboundedSender<M>> {
+        let Ok(task) = self.get(db, || {
+            let (sender, receiver) = unbounded_channel();
+            db.spawn(run(db.clone(), receiver));
+            Ok::<_, Infallible>(sender)
+        });
+        _ = task.send(message);
+        task
     }
 }

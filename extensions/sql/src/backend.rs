@@ -1,4 +1,4 @@
-//! The error classification and connection handling that `procession-postgres` shares. Not a public API.
+//! The error classification, connection handling and tasks that `procession-postgres` shares. Not a public API.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use procession_core::Error;
 use sqlx::{PgConnection, PgPool};
 
+pub use crate::runtime::{sleep, spawn, timeout};
 use crate::session::Session;
 
 /// Wraps an error of one of procession's own statements.

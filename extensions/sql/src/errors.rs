@@ -32,6 +32,7 @@ pub(crate) fn among_sources<'a>(error: &'a (dyn StdError + 'static)) -> Option<&
 /// Wraps an error of one of this crate's own statements.
 pub(crate) fn failed(operation: impl Into<Cow<'static, str>>, error: sqlx::Error) -> Error {
     let kind = kind_of(&error);
+    // scripts/check-dependencies fails if sqlx changes a wording that this file matches.
     let lacks_tls =
         matches!(&error, sqlx::Error::Tls(cause) if cause.to_string().contains("without TLS"));
     let wrapped = Error::new(kind, operation).caused_by(error);

@@ -19,9 +19,11 @@ mod errors;
 mod inbox;
 mod outbox;
 mod reconcile;
+mod runtime;
 mod schema;
 mod server;
 mod session;
+mod time;
 mod versions;
 
 pub use database::Database;

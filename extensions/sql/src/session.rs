@@ -3,18 +3,18 @@
 //! sqlx has no timeout for a statement or for the ping with which it takes a connection back, and it reuses any
 //! connection that answers that ping.
 
+use std::future::{Ready, ready};
 use std::io;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures_intrusive::sync::SharedSemaphoreReleaser;
-// The runtime on which the pool runs its own tasks and timers.
-pub(crate) use sqlx::__rt::{sleep, spawn, timeout};
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::database::{Database, Dialect};
 use crate::errors::{Damage, damage};
+use crate::runtime::{spawn, timeout};
 
 /// Above the 10 s for which this crate's statements wait for a lock, so that such a wait gets its own error.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -85,10 +85,10 @@ impl<DB: Database> Drop for Session<DB> {
             // Otherwise the next statement would open another connection while this one is on its way back.
             Some(permit) if self.damage == Damage::None => {
                 let returning = connection.return_to_pool();
-                drop(spawn(async move {
-                    _ = timeout(STATEMENT_TIMEOUT, returning).await;
+                spawn(async move {
+                    timeout(STATEMENT_TIMEOUT, returning).await;
                     drop(permit);
-                }));
+                });
             }
             _ => release(&self.pool, connection, self.damage),
         }
@@ -100,8 +100,8 @@ pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolC
     if DB::DIALECT == Dialect::Postgres && pool.num_idle() > 0 {
         // Dropping the future closes the connection that it pings.
         match timeout(PING_TIMEOUT, pool.acquire()).await {
-            Ok(result) => return result,
-            Err(_) => close_idle(pool),
+            Some(result) => return result,
+            None => close_idle(pool),
         }
     }
     pool.acquire().await
@@ -116,7 +116,7 @@ pub(crate) fn release<DB: Database>(
     match (damage, DB::DIALECT) {
         (Damage::None, Dialect::Sqlite) => drop(connection),
         (Damage::None, Dialect::Postgres) => {
-            drop(spawn(timeout(STATEMENT_TIMEOUT, connection.return_to_pool())));
+            spawn(timeout(STATEMENT_TIMEOUT, connection.return_to_pool()));
         }
         (Damage::Connection | Damage::Pool, _) => {
             // First, so that a task that waits for this connection does not get an idle one.
@@ -137,7 +137,7 @@ pub(crate) async fn within<DB: Database, T>(
     if DB::DIALECT == Dialect::Sqlite {
         return statements.await;
     }
-    timeout(limit, statements).await.unwrap_or_else(|_| Err(timed_out(limit)))
+    timeout(limit, statements).await.unwrap_or_else(|| Err(timed_out(limit)))
 }
 
 pub(crate) fn timed_out(limit: Duration) -> sqlx::Error {
@@ -146,6 +146,18 @@ pub(crate) fn timed_out(limit: Duration) -> sqlx::Error {
 }
 
 fn close_idle<DB: Database>(pool: &Pool<DB>) {
-    let idle = std::iter::from_fn(|| pool.try_acquire()).take(pool.num_idle());
-    idle.for_each(|connection| drop(connection.detach()));
+    for connection in std::iter::from_fn(|| pool.try_acquire()).take(pool.num_idle()) {
+        drop(connection.detach());
+    }
 }
+
+/// Keeps this crate compiling if sqlx removes its undocumented `PoolConnection::return_to_pool`, which is the only way
+/// to bound the ping of a returned connection. The caller then drops the connection, and sqlx returns it without a limit.
+#[expect(dead_code, reason = "the method of sqlx takes precedence")]
+trait ReturnOnDrop {
+    fn return_to_pool(&mut self) -> Ready<()> {
+        ready(())
+    }
+}
+
+impl<DB: Database> ReturnOnDrop for PoolConnection<DB> {}

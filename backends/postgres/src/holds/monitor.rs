@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use sqlx::__rt::sleep;
+use procession_sql::backend::sleep;
 
 use super::{Holds, query};
 use crate::log::Shared;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::select;
 use procession_core::{Error, ErrorKind};
-use sqlx::__rt::{sleep, timeout};
+use procession_sql::backend::{sleep, timeout};
 
 use super::schedule::Schedule;
 use super::shared::Shared;
@@ -24,7 +24,7 @@ pub(crate) async fn start(
     monitor: impl Future<Output = ()> + Send + 'static,
 ) -> oneshot::Sender<()> {
     // The task reports a failure.
-    _ = timeout(Duration::from_secs(1), maintain_once(&shared)).await;
+    timeout(Duration::from_secs(1), maintain_once(&shared)).await;
     let (stop, stopped) = oneshot::channel();
     shared.db.clone().spawn(run_until(Guard(shared), monitor, stopped));
     stop

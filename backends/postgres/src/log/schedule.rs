@@ -1,11 +1,10 @@
 //! Finds the logs of a pool that need housekeeping, with one statement for all of them.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use procession_core::Error;
-use sqlx::__rt::timeout;
+use procession_sql::backend::timeout;
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
@@ -30,14 +29,9 @@ struct Scheduled {
 
 impl Schedule {
     pub(super) fn of(log: &Arc<Shared>) -> Self {
-        let start = || {
-            let (sender, added) = mpsc::unbounded_channel();
-            log.db.spawn(run(log.db.clone(), added));
-            Ok::<_, Infallible>(sender)
-        };
-        let Ok(scheduler) = SCHEDULERS.get(&log.db, start);
         let (sender, due) = mpsc::channel(1);
-        _ = scheduler.send(Scheduled { log: Arc::downgrade(log), due: sender });
+        let scheduled = Scheduled { log: Arc::downgrade(log), due: sender };
+        let scheduler = SCHEDULERS.send(&log.db, scheduled, run);
         Self { due, _scheduler: scheduler }
     }
 
@@ -56,7 +50,7 @@ async fn run(db: Db, mut added: mpsc::UnboundedReceiver<Scheduled>) {
             }
         };
         // It ends with the last log, because it keeps the pool's connections open.
-        if timeout(EVERY, add).await.is_ok() || db.is_closed() {
+        if timeout(EVERY, add).await.is_some() || db.is_closed() {
             return;
         }
         scheduled.retain(|it| !it.due.is_closed());

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, LogUuid, Record, Timestamp};
+use procession_sql::backend::timeout;
 use sqlx::PgConnection;
 
 use super::shared::Shared;
@@ -32,7 +33,7 @@ pub(crate) async fn stage(
     let (mut insert, started) = (pin!(statement.fetch(connection, false)), Instant::now());
     // The transaction is the application's, so a wait is reported but not ended.
     loop {
-        if let Ok(result) = sqlx::__rt::timeout(WARN_EVERY, &mut insert).await {
+        if let Some(result) = timeout(WARN_EVERY, &mut insert).await {
             return result.map(drop).map_err(|error| failed(shared.operation("send to"), error));
         }
         tracing::warn!(

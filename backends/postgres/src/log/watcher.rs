@@ -1,11 +1,10 @@
 //! Checks for records in all logs of a pool that are read, with one statement on one connection.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind};
-use sqlx::__rt::sleep;
+use procession_sql::backend::sleep;
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
@@ -26,13 +25,7 @@ struct Watched {
 
 /// Announces the log's changes. Resolves if that has ended.
 pub(super) async fn watch(log: &Arc<Shared>) {
-    let start = || {
-        let (sender, added) = mpsc::unbounded_channel();
-        log.db.spawn(run(log.db.clone(), added));
-        Ok::<_, Infallible>(sender)
-    };
-    let Ok(watcher) = WATCHERS.get(&log.db, start);
-    _ = watcher.send(Arc::downgrade(log));
+    let watcher = WATCHERS.send(&log.db, Arc::downgrade(log), run);
     watcher.closed().await;
 }
 

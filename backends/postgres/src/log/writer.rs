@@ -9,7 +9,7 @@ use procession_core::{
     Appending, Batch, Durability, Error, ErrorKind, LogId, LogInfo, Offset, OneOrMany, Outcome,
     Partition, PartitionId, Receipt, Receipts, Record,
 };
-use sqlx::__rt::sleep;
+use procession_sql::backend::sleep;
 use tokio::sync::mpsc;
 
 use super::columns;
@@ -122,9 +122,13 @@ impl Task {
         let (info, readable) = self.shared.layout();
         for Job { batch, .. } in jobs {
             for entry in &batch.records {
-                let check =
-                    outage.clone().map_or_else(|| check(&info, readable.get(), batch, entry), Err);
-                valid.extend(check.is_ok().then_some(entry));
+                let check = match &outage {
+                    Some(error) => Err(error.clone()),
+                    None => check(&info, readable.get(), batch, entry),
+                };
+                if check.is_ok() {
+                    valid.push(entry);
+                }
                 checks.push(check);
             }
         }
@@ -204,8 +208,10 @@ impl Task {
         condition: Option<&Condition>,
     ) -> (Vec<i32>, Statement) {
         let (info, readable) = self.shared.layout();
-        let place = |it: &&(Partition, Record)| info.reroute(it.0, &it.1, readable).get() as i32;
-        let partitions: Vec<_> = records.iter().map(place).collect();
+        let mut partitions = Vec::with_capacity(records.len());
+        for (partition, record) in records {
+            partitions.push(info.reroute(*partition, record, readable).get() as i32);
+        }
         let sql = "SELECT procession_log_append($1, $2::TEXT::UUID, $3, $4, $5, $6, $7, $8, $9)
             WHERE NOT $10 OR procession_log_expect($11, $12, $13, $14)";
         let statement = Statement::new(sql)
@@ -214,7 +220,7 @@ impl Task {
             .bind(self.number)
             .bind(info.routing.get() as i32)
             .bind(&partitions[..]);
-        let statement = columns::bind(statement, records.iter().map(|it| &it.1));
+        let statement = columns::bind(statement, records.iter().map(|(_, record)| record));
         let expected = condition.map(|it| it.expected.clone());
         let statement = statement.bind(expected.is_some());
         (partitions, expected.unwrap_or_default().bind(statement))
@@ -245,12 +251,13 @@ fn check(
 /// The number of records for the next statement; at least one.
 fn statement_length(records: &[&(Partition, Record)]) -> usize {
     let mut bytes = 0;
-    let has_room = |it: &&&(Partition, Record)| {
-        let before = bytes;
-        bytes += it.1.size_bytes();
-        before < BYTES_MAX
-    };
-    records.iter().take(RECORDS_MAX).take_while(has_room).count()
+    for (count, (_, record)) in records.iter().enumerate() {
+        if count == RECORDS_MAX || bytes >= BYTES_MAX {
+            return count;
+        }
+        bytes += record.size_bytes();
+    }
+    records.len()
 }
 
 /// Counts back from the ends after the append.

@@ -10,7 +10,8 @@ use futures::future::{Either, select};
 use sqlx::{ConnectOptions, Connection, Pool};
 
 use crate::database::{Database, Dialect, Param};
-use crate::session::{sleep, within};
+use crate::runtime::sleep;
+use crate::session::within;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// With growing pauses, about an hour.

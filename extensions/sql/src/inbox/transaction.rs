@@ -12,6 +12,7 @@ use super::backend::Backend;
 use super::lent::Lent;
 use crate::database::{Database, Dialect, by_dialect};
 use crate::errors::{self, Damage};
+use crate::runtime::spawn;
 use crate::session::{self, STATEMENT_TIMEOUT, within};
 
 /// How long a cancelled turn's `ROLLBACK` may wait for its statement, before the transaction is terminated.
@@ -65,7 +66,7 @@ impl<DB: Database> TurnTransaction<DB> {
         let open = self.0.take().expect("it is taken only by value");
         // In a task, so that it also completes if the turn is cancelled meanwhile.
         let (sender, receiver) = oneshot::channel();
-        drop(session::spawn(open.roll_back(limit, damage).map(|result| sender.send(result))));
+        spawn(open.roll_back(limit, damage).map(|result| sender.send(result)));
         receiver.await.unwrap_or(Err(sqlx::Error::WorkerCrashed))
     }
 
@@ -77,7 +78,7 @@ impl<DB: Database> TurnTransaction<DB> {
 impl<DB: Database> Drop for TurnTransaction<DB> {
     fn drop(&mut self) {
         if let Some(open) = self.0.take() {
-            drop(session::spawn(open.roll_back(CANCEL_GRACE, Damage::None)));
+            spawn(open.roll_back(CANCEL_GRACE, Damage::None));
         }
     }
 }
@@ -95,7 +96,7 @@ impl<DB: Database> Open<DB> {
         }
         session::release(&self.backend.pool, connection, damage);
         if result.is_err() && DB::DIALECT == Dialect::Postgres {
-            drop(session::spawn(self.backend.terminate()));
+            spawn(self.backend.terminate());
         }
         result
     }

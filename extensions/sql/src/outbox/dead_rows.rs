@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use procession_core::Error;
 
-use super::statement::{Table, int, int_at, sleep};
+use super::statement::{Table, int, int_at};
 use crate::database::{Database, Dialect};
+use crate::time::sleep;
 
 /// Fewer blocks are not worth a delay or a warning.
 const BLOCKS_MIN: u32 = 200;

@@ -13,7 +13,7 @@ use super::numbers::{FIRST_HEADER, first_header};
 use super::statement::{bytes, int, key_hash, unsigned_at};
 use crate::database::{Database, Dialect, Param, by_dialect};
 use crate::errors::failed;
-use crate::{schema, session};
+use crate::{runtime, schema};
 
 /// The interval of warnings while an insert waits.
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -178,7 +178,7 @@ async fn insert_arrays<DB: Database>(
 async fn warn_if_slow<T>(outbox: &str, insert: impl Future<Output = T> + Send) -> T {
     let (mut insert, started) = (pin!(insert), Instant::now());
     loop {
-        if let Ok(result) = session::timeout(WARN_EVERY, &mut insert).await {
+        if let Some(result) = runtime::timeout(WARN_EVERY, &mut insert).await {
             return result;
         }
         tracing::warn!(

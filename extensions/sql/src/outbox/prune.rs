@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind};
 
-use super::statement::{Table, bytes, int, int_at, sleep};
+use super::statement::{Table, bytes, int, int_at};
 use crate::database::{Database, Dialect, by_dialect};
+use crate::time::sleep;
 
 const VERB: &str = "prune";
 /// For statements that read many counters.

@@ -9,7 +9,7 @@ use procession_core::{
 };
 
 use super::schedule::Schedule;
-use super::statement::timeout;
+use crate::time::timeout;
 
 /// No further batch of a page starts after this time, so that a key with many records does not delay new rows.
 const PAGE_TIME: Duration = Duration::from_millis(250);

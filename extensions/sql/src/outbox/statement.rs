@@ -2,13 +2,11 @@
 //!
 //! Every statement is its own transaction, so a relay that is suspended holds no lock on PostgreSQL.
 
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::{Either, OptionFuture, select};
-use procession_core::{Bare, Error, Runtime};
+use futures::future::OptionFuture;
+use procession_core::Error;
 use sha2::{Digest, Sha256};
 use sqlx::Pool;
 
@@ -136,19 +134,4 @@ pub(super) fn unsigned_at<DB: Database>(row: &DB::Row, column: usize) -> sqlx::R
 
 pub(super) fn key_hash(key: &[u8]) -> [u8; 32] {
     Sha256::digest(key).into()
-}
-
-pub(super) async fn sleep(duration: Duration) {
-    let (mut timer, deadline) = (Bare.timer(), Bare.now() + duration);
-    poll_fn(|cx| timer.poll_at(deadline, cx)).await;
-}
-
-pub(super) async fn timeout<T>(
-    limit: Duration,
-    future: impl Future<Output = T> + Send,
-) -> Option<T> {
-    match select(pin!(future), pin!(sleep(limit))).await {
-        Either::Left((output, _)) => Some(output),
-        Either::Right(_) => None,
-    }
 }

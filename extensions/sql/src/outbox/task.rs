@@ -17,9 +17,10 @@ use super::publisher::{Context, Publisher};
 use super::queue::{self, Entry, MAIN};
 use super::round::{Receipts, Round};
 use super::scheduled::{self, Mover, Role};
-use super::statement::{Table, sleep, timeout};
+use super::statement::Table;
 use super::{status, timers};
 use crate::database::Database;
+use crate::time::{sleep, timeout};
 
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

@@ -27,7 +27,8 @@ use crate::inbox::shares::Share;
 use crate::inbox::tables;
 use crate::inbox::timer::Checked;
 use crate::inbox::transaction::{CANCEL_GRACE, TurnTransaction};
-use crate::session::{STATEMENT_TIMEOUT, spawn, timeout};
+use crate::runtime::{spawn, timeout};
+use crate::session::STATEMENT_TIMEOUT;
 
 /// How long PostgreSQL takes by default to find a deadlock.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,7 +75,7 @@ impl<DB: Database> Committer<DB> {
         let ((ticket, participant), records) = (ticket::pair(), entries.len());
         let waiting = Waiting { participant, entries };
         if self.queue().push((key.clone(), turn.epoch()), waiting, records) {
-            drop(spawn(Arc::clone(self).run(turn.clone(), key).boxed()));
+            spawn(Arc::clone(self).run(turn.clone(), key).boxed());
         }
         Some(ticket)
     }
@@ -187,7 +188,7 @@ impl<DB: Database> SharedTransaction<DB> {
     async fn lend(&mut self, index: usize, new: Vec<Offset>) -> Result<(), BoxError> {
         let (open, offset) = (self.open.take().ok_or(DROPPED)?, new[0]);
         let returned = self.lent.insert(self.turns[index].participant.lend(open, new));
-        let Ok(returned) = timeout(self.limit, returned).await else {
+        let Some(returned) = timeout(self.limit, returned).await else {
             return Err(format!("the handler of offset {offset} took over {:?}", self.limit).into());
         };
         self.lent = None;
@@ -230,11 +231,11 @@ impl<DB: Database> SharedTransaction<DB> {
         self.turns.clear();
         if let Some(mut lent) = self.lent {
             let returned = match timeout(CANCEL_GRACE, &mut lent).await {
-                Ok(returned) => returned,
+                Some(returned) => returned,
                 // The turn is not polled, or blocks its thread. The others wait for their marks.
-                Err(_) => {
+                None => {
                     if DB::DIALECT == Dialect::Postgres {
-                        drop(spawn(self.backend.terminate()));
+                        spawn(self.backend.terminate());
                     }
                     lent.await
                 }
@@ -257,5 +258,5 @@ async fn step<T, E: Into<BoxError>>(
     work: impl Future<Output = Result<T, E>> + Send,
 ) -> Result<T, BoxError> {
     let result = timeout(limit, work).await;
-    result.map_err(|_| format!("a statement took over {limit:?}"))?.map_err(Into::into)
+    result.ok_or_else(|| format!("a statement took over {limit:?}"))?.map_err(Into::into)
 }
