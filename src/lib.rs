@@ -93,6 +93,9 @@
 
 #[cfg(feature = "file")]
 mod any_log;
+#[cfg(feature = "file")]
+#[doc(hidden)]
+pub mod location;
 
 #[cfg(feature = "file")]
 pub use any_log::{AnyLog, AnyLogOptions};

@@ -54,6 +54,8 @@ pub use codec::Json;
 pub use codec::{Codec, SCHEMA_HEADER, Typed, TypedBatch, typed, typed_batch, typed_blocking};
 #[cfg(feature = "serde")]
 pub use consumer::ConsumerSettings;
+#[doc(hidden)]
+pub use consumer::ExtensionHandle;
 pub use consumer::{
     CircuitBreaker, Consumer, ConsumerBuilder, Deliveries, Delivery, GroupCondition, GroupCounts,
     GroupStatus, Handle, HeadRecord, Health, HealthProblem, PartitionStatus, Policy, Retry, Start,

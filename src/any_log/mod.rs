@@ -1,6 +1,5 @@
 //! One handle for a log of any backend.
 
-mod location;
 mod open;
 
 use std::any::Any;

@@ -11,7 +11,7 @@ use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_postgres::{PostgresLog, PostgresOptions};
 
 use super::AnyLog;
-use super::location::Location;
+use crate::location::Location;
 
 /// The options of [`AnyLog::open`]. Await it to open the log.
 #[derive(Debug)]

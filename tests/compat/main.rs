@@ -5,4 +5,5 @@
 mod support;
 
 mod file_log;
+#[allow(deprecated, reason = "released programs use the earlier names")]
 mod frozen;

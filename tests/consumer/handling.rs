@@ -251,7 +251,7 @@ fn until_end_ends_though_some_of_the_blocked_records_were_let_go() {
         });
         let person = async {
             world.sleep(ms(500)).await;
-            assert!(handle.release("g0"));
+            assert!(handle.retry_blocked("g0"));
         };
         futures::join!(run, person).0.unwrap()
     });

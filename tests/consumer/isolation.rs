@@ -146,7 +146,7 @@ fn lag_and_recover(lag: Lag, interleaved: bool, bytes_max: Option<usize>) {
         assert_eq!((partition.stall, &partition.isolated[0].1), (None, &explain));
         assert_eq!(explain.state == GroupState::Paused, lag == Lag::Paused);
         handle.resume_group("g0");
-        handle.release("g0");
+        handle.retry_blocked("g0");
         site.world.sleep(ms(700_000)).await;
     });
     assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY), 0);

@@ -180,7 +180,7 @@ fn explain_release_and_pause_take_the_extracted_key() {
         assert_eq!(explain("a"), Some((GroupState::Held(Hold::Blocked), 2)));
         assert_eq!((explain("b"), explain("event-a:1")), (Some((GroupState::Paused, 2)), None));
         it.bad.set("");
-        assert!(handle.release("a"));
+        assert!(handle.retry_blocked("a"));
         handle.resume_group("b");
         it.world.sleep(ms(1000)).await;
     });
@@ -261,7 +261,7 @@ fn a_panic_blocks_neither_keyed_records_nor_accepted_keyless_ones() {
         it.world.sleep(ms(1000)).await;
         assert_eq!([it.done("s"), it.done("a")], ["first second", "a:2"]);
         assert_eq!(handle.explain(UNKEYED_GROUP).unwrap().state, GroupState::Held(Hold::Blocked));
-        assert!(handle.release(UNKEYED_GROUP));
+        assert!(handle.retry_blocked(UNKEYED_GROUP));
         it.world.sleep(ms(1000)).await;
         assert_eq!(handle.counts().turns_failed, 2);
     });

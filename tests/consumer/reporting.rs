@@ -227,7 +227,7 @@ fn explain_finds_groups_that_the_router_would_put_elsewhere() {
                     found.filter(|it| it.state == GroupState::Held(Hold::Blocked)).count(),
                     groups
                 );
-                assert!((0..groups).all(|n| handle.release(format!("g{n}"))));
+                assert!((0..groups).all(|n| handle.retry_blocked(format!("g{n}"))));
             },
         );
     }

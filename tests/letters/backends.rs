@@ -265,7 +265,7 @@ fn a_record_sent_right_after_a_discard_or_release_runs() {
                     }
                     let count = match number % 2 {
                         0 => letters.discard(key.clone()).await,
-                        _ => letters.release(key.clone()).await,
+                        _ => letters.bypass(key.clone()).await,
                     };
                     assert_eq!(count.unwrap(), 1);
                     fill(Arc::clone(&log), [(key.clone(), "good".to_owned())]).await;

@@ -220,7 +220,7 @@ fn a_record_that_fails_while_its_group_comes_back_becomes_a_letter_behind_the_ot
     let (shop, dead) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::cascade(dead.clone())).unwrap();
     let letters = Letters::new(dead.clone());
-    shop.world.block_on(letters.release("a")).unwrap();
+    shop.world.block_on(letters.bypass("a")).unwrap();
     shop.break_at(&["a:3"]);
     let consumer = shop.builder(Policy::cascade(dead)).build().unwrap();
     let (handle, own) = (consumer.handle(), shop.clone());

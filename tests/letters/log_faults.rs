@@ -221,9 +221,9 @@ fn a_group_with_a_record_that_was_too_large_is_tried_again_when_it_is_released()
         shop.world.sleep(ms(5_000)).await;
         assert_eq!(refusals(&shop), 1);
         limit.store(10_000, Ordering::SeqCst);
-        assert!(handle.release("a") && !handle.release("b"));
+        assert!(handle.retry_blocked("a") && !handle.retry_blocked("b"));
         shop.world.sleep(ms(5_000)).await;
-        assert!(!handle.release("a"), "it waits no more");
+        assert!(!handle.retry_blocked("a"), "it waits no more");
         handle.shutdown().await;
     });
     assert_eq!(shop.letters(&log), ["4 parked"]);

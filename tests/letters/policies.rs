@@ -46,9 +46,9 @@ fn a_blocked_group_that_is_released_is_tried_again_at_once() {
         let person = async {
             shop.world.sleep(ms(500)).await;
             assert!(handle.explain("a").unwrap().to_string().starts_with("blocked"));
-            assert!(!handle.release("b"));
+            assert!(!handle.retry_blocked("b"));
             shop.mend();
-            assert!(handle.release("a"));
+            assert!(handle.retry_blocked("a"));
             shop.world.sleep(ms(500)).await;
             handle.shutdown().await;
         };
@@ -99,7 +99,7 @@ fn a_run_that_does_not_know_where_groups_wait_lets_nothing_pass_them() {
 fn groups_that_were_released_need_no_log() {
     let (shop, dead) = (Shop::new(&["a:1"]), MemoryLog::new(1));
     shop.run(Policy::cascade(dead.clone())).unwrap();
-    shop.world.block_on(Letters::new(dead.clone()).release("a")).unwrap();
+    shop.world.block_on(Letters::new(dead.clone()).bypass("a")).unwrap();
     shop.run(Policy::cascade(dead)).unwrap();
     shop.send(3..4);
     shop.run(Policy::Stop).unwrap();
@@ -191,7 +191,7 @@ fn what_follows_a_dead_record_goes_there_too_until_it_comes_back_or_is_released(
     shop.mend();
     let letters = Letters::new(dead.clone());
     shop.world.block_on(letters.redrive("a")).unwrap();
-    assert_eq!(shop.world.block_on(letters.release("b")).unwrap(), 3);
+    assert_eq!(shop.world.block_on(letters.bypass("b")).unwrap(), 3);
     shop.send(3..4);
     shop.run(Policy::cascade(dead.clone())).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2", "3"]);
@@ -206,7 +206,7 @@ fn a_cascade_goes_on_after_a_restart_also_where_the_group_was_released_before() 
     shop.send(3..4);
     run();
     assert_eq!(shop.letters(&dead), ["4 cascaded"]);
-    shop.world.block_on(Letters::new(dead.clone()).release("a")).unwrap();
+    shop.world.block_on(Letters::new(dead.clone()).bypass("a")).unwrap();
     shop.send(4..6);
     run();
     assert_eq!(shop.letters(&dead), ["6 cascaded"], "it has failed once more");

@@ -32,8 +32,8 @@ impl Command {
             Self::Discard => letters.discard("a").await,
             Self::DiscardEntry => letters.discard(&entry().await).await,
             Self::DiscardAll => letters.discard_all().await,
-            Self::Release => letters.release("a").await,
-            Self::ReleaseEntry => letters.release(&entry().await).await,
+            Self::Release => letters.bypass("a").await,
+            Self::ReleaseEntry => letters.bypass(&entry().await).await,
         };
         count.unwrap()
     }
@@ -238,7 +238,7 @@ fn commands_during_a_redrive_apply_to_the_letters_that_have_not_started() {
             shop.world.sleep(ms(2)).await;
             match command {
                 "discard" => drop(letters.discard("a").await.unwrap()),
-                "release" => drop(letters.release("a").await.unwrap()),
+                "release" => drop(letters.bypass("a").await.unwrap()),
                 "skip" => letters.skip(second).await.unwrap(),
                 _ => letters.supersede(second, Some("new".into())).await.unwrap(),
             }

@@ -152,7 +152,7 @@ fn a_group_that_is_released_while_a_run_to_the_end_waits_is_its_part_again() {
                 }
                 site.world.sleep(ms(50)).await;
                 mended.store(true, Ordering::SeqCst);
-                assert!(handle.release("bad"));
+                assert!(handle.retry_blocked("bad"));
             };
             let ended = futures::join!(run.run(handler.clone()), mend).0.unwrap();
             assert_eq!(ended.records_done, 2);

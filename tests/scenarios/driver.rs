@@ -292,7 +292,10 @@ impl Driver {
                 result => return result,
             }
             for key in model.failed_keys() {
-                operator.handles.iter().for_each(|handle| _ = handle.release(key.to_string()));
+                operator
+                    .handles
+                    .iter()
+                    .for_each(|handle| _ = handle.retry_blocked(key.to_string()));
             }
             let is_refusal = |event: &Event| matches!(event, Event::RedriveRefused(_));
             if redrives && world.state().events.iter().any(is_refusal) {

@@ -85,7 +85,7 @@ impl Operator {
             }
             Command::Release(key) => {
                 let letters = self.list(Some(key)).await;
-                api.release(key.to_string()).await?;
+                api.bypass(key.to_string()).await?;
                 Reply::Released(key, letters)
             }
             Command::SkipLetter(key, nth) => {
@@ -100,7 +100,8 @@ impl Operator {
                 Reply::Superseded(letter, version)
             }
             Command::Unblock(key) => {
-                let released = self.handles.iter().filter(|it| it.release(key.to_string())).count();
+                let released =
+                    self.handles.iter().filter(|it| it.retry_blocked(key.to_string())).count();
                 if released == 0 { nothing } else { Reply::Unblocked(key) }
             }
             Command::Skip(id) => {

@@ -27,7 +27,7 @@ mod worker;
 
 #[cfg(feature = "serde")]
 pub use api::ConsumerSettings;
-pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};
+pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, ExtensionHandle, Handle};
 pub use api::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use api::{LiveSeek, LiveSkip};
 pub use config::{CircuitBreaker, Policy, Retry, Start};

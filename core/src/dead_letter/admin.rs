@@ -448,6 +448,7 @@ impl Letters {
     ///
     /// # Errors
     /// See [`redrive`](Self::redrive).
+    #[deprecated(since = "0.1.3", note = "use `bypass`")]
     pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.bypass(whose).await
     }

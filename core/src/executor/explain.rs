@@ -192,7 +192,7 @@ impl fmt::Display for BarrierWait {
     }
 }
 
-/// The current state of an owned partition; see [`Handle::explain_partition`](crate::Handle::explain_partition).
+/// The current state of an owned partition. Applications use [`Handle::status`](crate::Handle::status) instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionExplain {

@@ -11,7 +11,7 @@ use super::{GroupKey, Record, Stored};
 use crate::failure::panic_message;
 
 /// The group of the records for which the [key extractor](crate::ConsumerBuilder::ordering_key) returned no key
-/// or panicked. Pass it to [`Handle::explain`](crate::Handle::explain) or
+/// or panicked. Pass it to [`Handle::explain_group`](crate::Handle::explain_group) or
 /// [`Letters::redrive`](crate::Letters::redrive) like any other key.
 pub const UNKEYED_GROUP: &str = "procession-unkeyed";
 

@@ -50,8 +50,8 @@ pub(crate) fn router(
         .route("/api/timers", get(outbox::timers::list).with_state(Arc::clone(&tables)))
         .route_layer(from_fn(guard_read));
     let actions = Router::new()
-        .route("/api/pause", post(controls::pause))
-        .route("/api/resume", post(controls::resume))
+        .route("/api/pause", post(controls::set_paused::<true>))
+        .route("/api/resume", post(controls::set_paused::<false>))
         .route("/api/limit", post(controls::limit))
         .route("/api/release", post(actions::release))
         .route("/api/redrive", post(actions::redrive))

@@ -19,7 +19,7 @@ impl Passed {
             let passed = Self { site, log, policy, turns: Mutex::default() };
             passed.site.backlog(2, 1, &[]);
             passed.site.run_to_end(passed.member(), true);
-            passed.site.world.block_on(passed.letters().release("g1")).unwrap();
+            passed.site.world.block_on(passed.letters().bypass("g1")).unwrap();
             passed
         })
     }

@@ -298,7 +298,7 @@ fn a_blocked_group_delays_only_itself_and_its_wait_is_explained() {
         let states: Vec<_> = groups.iter().map(|it| it.state).collect();
         assert_eq!(states, [GroupCondition::Blocked, GroupCondition::AtBarrier]);
         broken.store(false, Ordering::SeqCst);
-        assert!(handle.release("g1"));
+        assert!(handle.retry_blocked("g1"));
         site.world.sleep(ms(60_000)).await;
     });
     assert_eq!(site.effects.assert_ordered_and_complete(2_020), 0);

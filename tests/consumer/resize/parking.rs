@@ -274,7 +274,7 @@ fn successors_that_are_parked_just_after_a_command_run() {
                     let result = match command {
                         "redrive" => letters.redrive(entry).await,
                         "discard" => letters.discard(entry).await,
-                        _ => letters.release(entry).await,
+                        _ => letters.bypass(entry).await,
                     };
                     result.unwrap();
                 }

@@ -101,7 +101,7 @@ impl KafkaLog {
     ///
     /// - The committed offset is the first unfinished record of any group. The cursors and the
     ///   progress of the other keys are in the commit metadata. Kafka's tools and `lag` count every
-    ///   offset from there; `Handle::explain_partition` lists the isolated groups.
+    ///   offset from there; `Handle::status` lists the isolated groups.
     /// - The default 4,096 characters of metadata hold about 140 isolated groups per partition, or
     ///   110 with a policy other than `Stop`. For more, set `ConsumerBuilder::progress_overflow`, or
     ///   raise `offset.metadata.max.bytes` on the brokers and `KafkaOptions::progress_bytes_max`.

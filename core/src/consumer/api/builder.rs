@@ -38,7 +38,13 @@ use crate::types::{Budget, Claim, GroupKey, KeyExtractor, LogUuid, Record};
 /// A log's own store, and the membership that tells its operators whether a subscription runs.
 type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 
-/// Configures and runs a [`Consumer`](crate::Consumer). Every setting has a default:
+/// Configures and runs a [`Consumer`](crate::Consumer). Its methods are grouped by task:
+/// [logs and membership](#logs-and-membership), [concurrency and timing](#concurrency-and-timing),
+/// [failures](#failures), [memory and progress](#memory-and-progress), [keys and order](#keys-and-order),
+/// [tenants](#tenants), [outputs](#outputs), [skipping records](#skipping-records),
+/// [callbacks and diagnostics](#callbacks-and-diagnostics), and [building and running](#building-and-running).
+///
+/// Every setting has a default:
 ///
 /// | Setting | Default | At the limit |
 /// |---|---|---|
@@ -84,6 +90,7 @@ pub struct ConsumerBuilder {
     pub(super) options: Options,
 }
 
+/// # Logs and membership
 impl ConsumerBuilder {
     /// Creates a builder for the subscription `name` on one log, with its progress in `store`.
     ///
@@ -186,6 +193,54 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Sets what happens when unprocessed records were deleted from the log. The default is
+    /// [`OutOfRange::Fail`].
+    pub const fn out_of_range(mut self, choice: OutOfRange) -> Self {
+        self.options.out_of_range = choice;
+        self
+    }
+
+    /// Stops the consumer when it has finished, in the partitions that it owns, all records that
+    /// were readable at its start. Partitions that are added later count as empty. Until then it
+    /// also handles newer records; [postpone](crate::Failure::postpone) those to leave them to the
+    /// next run.
+    ///
+    /// After a [resize](crate::Log::resize), it does not wait for a group whose earlier records are parked or
+    /// blocked, or are in another member's partition that makes no progress for 30 s. It reports
+    /// [`Warning::BarrierWaits`](crate::Warning::BarrierWaits) and counts the group as blocked. If the records behind
+    /// parked groups fill a partition's budget for 30 s, it stops with a [`Full`](crate::ErrorKind::Full) error.
+    ///
+    /// A member without partitions (there are more members than partitions) cannot see the others'
+    /// progress. It stays on standby until it inherits a partition and finishes it, or is [shut
+    /// down](crate::Handle::shutdown).
+    ///
+    /// On Kafka, a member that has finished waits for the others, because it inherits the
+    /// partitions of a crashed member when that member's session expires. It stops when all
+    /// partitions are finished, or when the others have made no progress for two session timeouts.
+    /// With a custom [`store`](Self::store), each member stops after its own partitions.
+    ///
+    /// To handle only the records that were there at the start, read the log's ends in the first turn, and postpone
+    /// every record at or beyond its partition's end. The consumer does not wait for those. Do not use `filter` for
+    /// this, because it finishes the records that it rejects.
+    pub const fn until_end(mut self) -> Self {
+        self.options.until_end = true;
+        self
+    }
+
+    /// Names this member, so that [`Handle::status`](crate::Handle::status) and the CLI can say who owns a partition.
+    /// Use what finds the process, such as the name of its pod.
+    ///
+    /// The default is the host name and the process id, such as `web-1:4242`. Further members of the subscription in
+    /// the same process get `#2` and so on. Control characters are escaped, and [`build`](Self::build) refuses a name
+    /// that is empty or longer than 128 bytes. The name has no effect on the assignment.
+    pub fn member_name(mut self, name: impl AsRef<str>) -> Self {
+        self.options.member_name = Some(escape(name.as_ref()).into());
+        self
+    }
+}
+
+/// # Concurrency and timing
+impl ConsumerBuilder {
     /// Limits the number of concurrent turns. The default is 256; [`build`](Self::build) rejects 0.
     /// Each group runs one turn at a time, so the number of active groups is also a limit.
     pub const fn concurrency(mut self, turns: usize) -> Self {
@@ -193,6 +248,95 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Passes up to `records_max` consecutive records of one group to each turn; see
+    /// [`Turn::records`](crate::Turn::records). A group with fewer records waits up to `linger` for more. The default is
+    /// one record and no linger.
+    ///
+    /// `Ok` finishes **all** records of the turn, so the handler must process all of
+    /// [`Turn::records`](crate::Turn::records); [`Turn::payload`](crate::Turn::payload) and similar accessors refer only to the first. Use
+    /// [`Failure::after_first`](crate::Failure::after_first) to report partial success; the
+    /// remaining records stay in order.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn insert(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn f(builder: ConsumerBuilder) -> Result<(), Error> {
+    /// builder.batch(100, std::time::Duration::from_millis(20)).run(|turn| async move {
+    ///     for (done, stored) in turn.records().iter().enumerate() {
+    ///         let failed = |e| Failure::transient(e).after_first(done as u32);
+    ///         insert(stored.payload()).await.map_err(failed)?;
+    ///     }
+    ///     Ok::<_, Failure>(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn batch(mut self, records_max: u32, linger: Duration) -> Self {
+        self.options.batch = (records_max, linger);
+        self
+    }
+
+    /// Sets the minimum time between the starts of two turns of one group, for a sink with a
+    /// per-entity rate limit. There is no limit by default.
+    pub const fn group_interval(mut self, interval: Duration) -> Self {
+        self.options.group_interval = interval;
+        self
+    }
+
+    /// Limits the turns that this member starts per second, across all groups. Starts are spread
+    /// evenly, and unused capacity expires after 100 ms. There is no limit by default;
+    /// [`build`](Self::build) rejects 0.
+    pub const fn turns_per_second(mut self, turns: u32) -> Self {
+        self.options.turns_per_second = Some(turns);
+        self
+    }
+
+    /// Handles each record no earlier than `delay` after its [log time](crate::Stored::log_time), by this member's
+    /// wall clock. There is no delay by default.
+    ///
+    /// Records wait in the log, so memory stays within the [`budget`](Self::budget) for any delay. Retention must keep
+    /// them for longer than the delay. [`until_end`](Self::until_end) waits until the last record is due.
+    ///
+    /// The wait is no fault: a waiting group is [`Delayed`](crate::GroupCondition::Delayed), and a partition's
+    /// [`oldest_age`](crate::PartitionStatus::oldest_age) counts from the time at which a record is due.
+    ///
+    /// # Ordering
+    /// The order does not change. A log time more than ten seconds in the future is taken to be wrong. That record is
+    /// due `delay` after this member first finds it in the log, and only its group waits for it.
+    ///
+    /// That wait starts again after a restart or a handoff. On Kafka, thousands of such keys can then hold up their
+    /// partition for one delay.
+    pub const fn delay_by(mut self, delay: Duration) -> Self {
+        self.options.delay = if delay.is_zero() { None } else { Some(delay) };
+        self
+    }
+
+    /// Runs turns on worker tasks of this runtime, and uses its clock and timers. By default the
+    /// consumer runs inside the caller's future.
+    pub fn runtime(mut self, runtime: impl Runtime + 'static) -> Self {
+        self.options.runtime = Some(Arc::new(runtime));
+        self
+    }
+
+    /// Sets the number of worker tasks. The default is one per core, and the number is capped at
+    /// the [`concurrency`](Self::concurrency). [`build`](Self::build) rejects 0, and any value
+    /// without a [`runtime`](Self::runtime).
+    pub const fn workers(mut self, workers: usize) -> Self {
+        self.options.workers = Some(workers);
+        self
+    }
+
+    /// Replaces the default executor, [`Chains`](crate::Chains). The new executor enforces its own
+    /// [`budget`](Self::budget), and [`absent_key`](Self::absent_key) must be set on both it and
+    /// this builder. [`build`](Self::build) rejects an order, batch or group interval that is set
+    /// on the builder, because it would have no effect.
+    pub fn executor(mut self, executor: impl GroupExecutor + 'static) -> Self {
+        self.executor = Some(Box::new(executor));
+        self
+    }
+}
+
+/// # Failures
+impl ConsumerBuilder {
     /// Stops spending attempts during an outage; see [`CircuitBreaker`]. There is none by default.
     pub const fn circuit_breaker(mut self, breaker: CircuitBreaker) -> Self {
         self.options.circuit_breaker = Some(breaker);
@@ -202,6 +346,26 @@ impl ConsumerBuilder {
     /// Sets how transient failures are retried. The default is [`Retry::exponential`].
     pub fn retry(mut self, retry: Retry) -> Self {
         self.options.retry = retry;
+        self
+    }
+
+    /// Limits the duration of a turn. There is no limit by default; [`build`](Self::build) rejects
+    /// zero.
+    ///
+    /// A turn that times out is cancelled at its await point. That counts as a transient failure,
+    /// subject to [`retry`](Self::retry), and no record of a batch counts as done.
+    ///
+    /// **A handler that blocks its thread cannot be cancelled.** This includes synchronous I/O,
+    /// long computations and [`run_blocking`](Self::run_blocking). It runs to completion, its
+    /// result counts, and no second attempt overlaps it. [`Warning::TurnStuck`] is reported once:
+    /// at the timeout with a [`runtime`](Self::runtime) or `run_blocking`, otherwise when the
+    /// handler returns. A [`Delivery`](crate::Delivery) that is held too long is also reported but
+    /// not revoked.
+    ///
+    /// Work that the handler has *spawned*, as a task or on a thread pool, is not cancelled and may
+    /// overlap the next attempt. Abort such work on drop, or give it its own timeout.
+    pub const fn turn_timeout(mut self, limit: Duration) -> Self {
+        self.options.turn_timeout = Some(limit);
         self
     }
 
@@ -320,6 +484,16 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Enables the crash guard under any policy. For tests.
+    #[doc(hidden)]
+    pub const fn guarded(mut self) -> Self {
+        self.options.guarded = true;
+        self
+    }
+}
+
+/// # Memory and progress
+impl ConsumerBuilder {
     /// Limits the records in memory: queued, running and waiting for a retry. The default is 100,000 records
     /// and 64 MiB. At least one record is always read.
     ///
@@ -425,14 +599,29 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Names this member, so that [`Handle::status`](crate::Handle::status) and the CLI can say who owns a partition.
-    /// Use what finds the process, such as the name of its pod.
-    ///
-    /// The default is the host name and the process id, such as `web-1:4242`. Further members of the subscription in
-    /// the same process get `#2` and so on. Control characters are escaped, and [`build`](Self::build) refuses a name
-    /// that is empty or longer than 128 bytes. The name has no effect on the assignment.
-    pub fn member_name(mut self, name: impl AsRef<str>) -> Self {
-        self.options.member_name = Some(escape(name.as_ref()).into());
+    /// Adds a sink that receives each claim's epoch before the first turn, so that it can reject
+    /// writes from older epochs. May be called repeatedly.
+    pub fn fence(mut self, fence: impl Fence + 'static) -> Self {
+        self.options.fences.push(Arc::new(fence));
+        self
+    }
+}
+
+/// # Keys and order
+impl ConsumerBuilder {
+    /// Sets the ordering guarantee. The default is [`Order::PerGroup`].
+    pub const fn order(mut self, order: Order) -> Self {
+        self.options.order = order;
+        self.options.global_order = false;
+        self
+    }
+
+    /// Runs all records one at a time, in log order. [`build`](Self::build) rejects this unless
+    /// there is exactly one partition, because records of different partitions have no order. This
+    /// and [`order`](Self::order) override each other. If the log is resized, the consumer stops with an error.
+    pub const fn global_order(mut self) -> Self {
+        self.options.order = Order::PerPartition;
+        self.options.global_order = true;
         self
     }
 
@@ -544,127 +733,10 @@ impl ConsumerBuilder {
         self.options.allows_split_groups = true;
         self
     }
+}
 
-    /// Runs turns on worker tasks of this runtime, and uses its clock and timers. By default the
-    /// consumer runs inside the caller's future.
-    pub fn runtime(mut self, runtime: impl Runtime + 'static) -> Self {
-        self.options.runtime = Some(Arc::new(runtime));
-        self
-    }
-
-    /// Sets the number of worker tasks. The default is one per core, and the number is capped at
-    /// the [`concurrency`](Self::concurrency). [`build`](Self::build) rejects 0, and any value
-    /// without a [`runtime`](Self::runtime).
-    pub const fn workers(mut self, workers: usize) -> Self {
-        self.options.workers = Some(workers);
-        self
-    }
-
-    /// Adds a sink that receives each claim's epoch before the first turn, so that it can reject
-    /// writes from older epochs. May be called repeatedly.
-    pub fn fence(mut self, fence: impl Fence + 'static) -> Self {
-        self.options.fences.push(Arc::new(fence));
-        self
-    }
-
-    /// Sets the ordering guarantee. The default is [`Order::PerGroup`].
-    pub const fn order(mut self, order: Order) -> Self {
-        self.options.order = order;
-        self.options.global_order = false;
-        self
-    }
-
-    /// Runs all records one at a time, in log order. [`build`](Self::build) rejects this unless
-    /// there is exactly one partition, because records of different partitions have no order. This
-    /// and [`order`](Self::order) override each other. If the log is resized, the consumer stops with an error.
-    pub const fn global_order(mut self) -> Self {
-        self.options.order = Order::PerPartition;
-        self.options.global_order = true;
-        self
-    }
-
-    /// Passes up to `records_max` consecutive records of one group to each turn; see
-    /// [`Turn::records`](crate::Turn::records). A group with fewer records waits up to `linger` for more. The default is
-    /// one record and no linger.
-    ///
-    /// `Ok` finishes **all** records of the turn, so the handler must process all of
-    /// [`Turn::records`](crate::Turn::records); [`Turn::payload`](crate::Turn::payload) and similar accessors refer only to the first. Use
-    /// [`Failure::after_first`](crate::Failure::after_first) to report partial success; the
-    /// remaining records stay in order.
-    ///
-    /// ```
-    /// # use procession_core::*;
-    /// # async fn insert(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
-    /// # async fn f(builder: ConsumerBuilder) -> Result<(), Error> {
-    /// builder.batch(100, std::time::Duration::from_millis(20)).run(|turn| async move {
-    ///     for (done, stored) in turn.records().iter().enumerate() {
-    ///         let failed = |e| Failure::transient(e).after_first(done as u32);
-    ///         insert(stored.payload()).await.map_err(failed)?;
-    ///     }
-    ///     Ok::<_, Failure>(())
-    /// }).await?;
-    /// # Ok(()) }
-    /// ```
-    pub const fn batch(mut self, records_max: u32, linger: Duration) -> Self {
-        self.options.batch = (records_max, linger);
-        self
-    }
-
-    /// Sets the minimum time between the starts of two turns of one group, for a sink with a
-    /// per-entity rate limit. There is no limit by default.
-    pub const fn group_interval(mut self, interval: Duration) -> Self {
-        self.options.group_interval = interval;
-        self
-    }
-
-    /// Handles each record no earlier than `delay` after its [log time](crate::Stored::log_time), by this member's
-    /// wall clock. There is no delay by default.
-    ///
-    /// Records wait in the log, so memory stays within the [`budget`](Self::budget) for any delay. Retention must keep
-    /// them for longer than the delay. [`until_end`](Self::until_end) waits until the last record is due.
-    ///
-    /// The wait is no fault: a waiting group is [`Delayed`](crate::GroupCondition::Delayed), and a partition's
-    /// [`oldest_age`](crate::PartitionStatus::oldest_age) counts from the time at which a record is due.
-    ///
-    /// # Ordering
-    /// The order does not change. A log time more than ten seconds in the future is taken to be wrong. That record is
-    /// due `delay` after this member first finds it in the log, and only its group waits for it.
-    ///
-    /// That wait starts again after a restart or a handoff. On Kafka, thousands of such keys can then hold up their
-    /// partition for one delay.
-    pub const fn delay_by(mut self, delay: Duration) -> Self {
-        self.options.delay = if delay.is_zero() { None } else { Some(delay) };
-        self
-    }
-
-    /// Limits the turns that this member starts per second, across all groups. Starts are spread
-    /// evenly, and unused capacity expires after 100 ms. There is no limit by default;
-    /// [`build`](Self::build) rejects 0.
-    pub const fn turns_per_second(mut self, turns: u32) -> Self {
-        self.options.turns_per_second = Some(turns);
-        self
-    }
-
-    /// Limits the duration of a turn. There is no limit by default; [`build`](Self::build) rejects
-    /// zero.
-    ///
-    /// A turn that times out is cancelled at its await point. That counts as a transient failure,
-    /// subject to [`retry`](Self::retry), and no record of a batch counts as done.
-    ///
-    /// **A handler that blocks its thread cannot be cancelled.** This includes synchronous I/O,
-    /// long computations and [`run_blocking`](Self::run_blocking). It runs to completion, its
-    /// result counts, and no second attempt overlaps it. [`Warning::TurnStuck`] is reported once:
-    /// at the timeout with a [`runtime`](Self::runtime) or `run_blocking`, otherwise when the
-    /// handler returns. A [`Delivery`](crate::Delivery) that is held too long is also reported but
-    /// not revoked.
-    ///
-    /// Work that the handler has *spawned*, as a task or on a thread pool, is not cancelled and may
-    /// overlap the next attempt. Abort such work on drop, or give it its own timeout.
-    pub const fn turn_timeout(mut self, limit: Duration) -> Self {
-        self.options.turn_timeout = Some(limit);
-        self
-    }
-
+/// # Callbacks and diagnostics
+impl ConsumerBuilder {
     /// Sets a callback for new claims. It runs before their first turn, so it can fill a
     /// per-partition cache.
     ///
@@ -741,49 +813,6 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets what happens when unprocessed records were deleted from the log. The default is
-    /// [`OutOfRange::Fail`].
-    pub const fn out_of_range(mut self, choice: OutOfRange) -> Self {
-        self.options.out_of_range = choice;
-        self
-    }
-
-    /// Replaces the default executor, [`Chains`](crate::Chains). The new executor enforces its own
-    /// [`budget`](Self::budget), and [`absent_key`](Self::absent_key) must be set on both it and
-    /// this builder. [`build`](Self::build) rejects an order, batch or group interval that is set
-    /// on the builder, because it would have no effect.
-    pub fn executor(mut self, executor: impl GroupExecutor + 'static) -> Self {
-        self.executor = Some(Box::new(executor));
-        self
-    }
-
-    /// Stops the consumer when it has finished, in the partitions that it owns, all records that
-    /// were readable at its start. Partitions that are added later count as empty. Until then it
-    /// also handles newer records; [postpone](crate::Failure::postpone) those to leave them to the
-    /// next run.
-    ///
-    /// After a [resize](crate::Log::resize), it does not wait for a group whose earlier records are parked or
-    /// blocked, or are in another member's partition that makes no progress for 30 s. It reports
-    /// [`Warning::BarrierWaits`](crate::Warning::BarrierWaits) and counts the group as blocked. If the records behind
-    /// parked groups fill a partition's budget for 30 s, it stops with a [`Full`](crate::ErrorKind::Full) error.
-    ///
-    /// A member without partitions (there are more members than partitions) cannot see the others'
-    /// progress. It stays on standby until it inherits a partition and finishes it, or is [shut
-    /// down](crate::Handle::shutdown).
-    ///
-    /// On Kafka, a member that has finished waits for the others, because it inherits the
-    /// partitions of a crashed member when that member's session expires. It stops when all
-    /// partitions are finished, or when the others have made no progress for two session timeouts.
-    /// With a custom [`store`](Self::store), each member stops after its own partitions.
-    ///
-    /// To handle only the records that were there at the start, read the log's ends in the first turn, and postpone
-    /// every record at or beyond its partition's end. The consumer does not wait for those. Do not use `filter` for
-    /// this, because it finishes the records that it rejects.
-    pub const fn until_end(mut self) -> Self {
-        self.options.until_end = true;
-        self
-    }
-
     /// Adds each turn's key to its `tracing` span, as the field `group`. It is off by default, because keys may be
     /// personal data and spans are often exported. Warnings always name their group.
     pub const fn trace_keys(mut self) -> Self {
@@ -794,13 +823,6 @@ impl ConsumerBuilder {
     /// Seeds the hashing and the retry jitter, to make runs reproducible.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.options.seed = Some(seed);
-        self
-    }
-
-    /// Enables the crash guard under any policy. For tests.
-    #[doc(hidden)]
-    pub const fn guarded(mut self) -> Self {
-        self.options.guarded = true;
         self
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::state::StopReason;
 use crate::types::GroupKey;
+use crate::{Error, ErrorKind};
 
 /// Inspects, controls and shuts down a consumer. Cheap to clone, and usable from any thread.
 ///
@@ -48,6 +49,12 @@ impl Handle {
 
     pub(super) fn engine(&self) -> Option<Arc<Engine>> {
         self.engine.upgrade()
+    }
+
+    pub(super) fn running_engine(&self, operation: &'static str) -> Result<Arc<Engine>, Error> {
+        self.engine().filter(|engine| !engine.is_closed()).ok_or_else(|| {
+            Error::new(ErrorKind::Closed, operation).with_hint("the consumer has stopped")
+        })
     }
 
     pub(super) fn completion(&self) -> &Completion {
@@ -103,6 +110,7 @@ impl Handle {
     }
 
     /// The earlier name of [`retry_blocked`](Self::retry_blocked).
+    #[deprecated(since = "0.1.3", note = "use `retry_blocked`")]
     pub fn release(&self, group: impl Into<GroupKey>) -> bool {
         self.retry_blocked(group)
     }

@@ -4,8 +4,8 @@ mod builder;
 mod consumer;
 mod control;
 mod delivery;
+mod extension;
 mod handle;
-mod inbox;
 mod lease;
 mod seek;
 #[cfg(feature = "tower")]
@@ -21,6 +21,7 @@ pub use builder::ConsumerBuilder;
 pub use builder::ConsumerSettings;
 pub use consumer::Consumer;
 pub use delivery::Delivery;
+pub use extension::ExtensionHandle;
 pub use handle::Handle;
 pub use lease::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use seek::{LiveSeek, LiveSkip};

@@ -38,6 +38,7 @@ impl Consumer {
     }
 }
 
+/// # Running a tower service
 impl ConsumerBuilder {
     /// Builds the consumer and calls [`Consumer::run_service`].
     ///

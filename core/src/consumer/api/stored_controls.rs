@@ -1,10 +1,7 @@
 //! Pauses and limits for the whole subscription.
 
-use std::sync::Arc;
-
 use super::handle::Handle;
 use crate::consumer::driver::controls;
-use crate::consumer::engine::Engine;
 use crate::controls::Control;
 use crate::{Error, ErrorKind};
 
@@ -69,12 +66,6 @@ impl Handle {
     #[must_use]
     pub fn stored_controls(&self) -> Option<Vec<Control>> {
         self.engine()?.locked(|state| state.stored_controls())
-    }
-
-    fn running_engine(&self, operation: &'static str) -> Result<Arc<Engine>, Error> {
-        self.engine().filter(|engine| !engine.is_closed()).ok_or_else(|| {
-            Error::new(ErrorKind::Closed, operation).with_hint("the consumer has stopped")
-        })
     }
 }
 

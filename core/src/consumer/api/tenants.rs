@@ -167,14 +167,11 @@ impl Handle {
     }
 
     fn with_tenants(&self, operation: &'static str) -> Result<Arc<Engine>, Error> {
-        let error = |kind, hint| Err(Error::new(kind, operation).with_hint(hint));
-        match self.engine().filter(|engine| !engine.is_closed()) {
-            None => error(ErrorKind::Closed, "the consumer has stopped"),
-            Some(engine) if engine.options().tenant.is_some() => Ok(engine),
-            Some(_) => error(
-                ErrorKind::Config,
-                "the consumer has no tenants; set `ConsumerBuilder::tenant`",
-            ),
+        let engine = self.running_engine(operation)?;
+        if engine.options().tenant.is_none() {
+            let hint = "the consumer has no tenants; set `ConsumerBuilder::tenant`";
+            return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
+        Ok(engine)
     }
 }

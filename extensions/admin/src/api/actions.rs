@@ -53,7 +53,7 @@ pub(crate) async fn release(
         return Err(Refusal::new(StatusCode::CONFLICT, message));
     }
     for (log, entry) in &held {
-        log.release(entry).await?;
+        log.bypass(entry).await?;
     }
     Ok(Json(json!({"changed": !held.is_empty()})))
 }

@@ -34,7 +34,8 @@ pub(crate) struct PauseParams {
     log: Option<String>,
 }
 
-pub(crate) async fn pause(
+/// Pauses, or resumes if `PAUSED` is false.
+pub(crate) async fn set_paused<const PAUSED: bool>(
     State(consumers): State<Arc<Consumers>>,
     Extension(shared): Extension<Arc<SharedPauses>>,
     forwarded: Option<Extension<Forwarded>>,
@@ -42,19 +43,7 @@ pub(crate) async fn pause(
     Params(params): Params<PauseParams>,
 ) -> Answer {
     let forwarded = forwarded.as_deref();
-    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: true };
-    request.run(&consumers, &shared).await
-}
-
-pub(crate) async fn resume(
-    State(consumers): State<Arc<Consumers>>,
-    Extension(shared): Extension<Arc<SharedPauses>>,
-    forwarded: Option<Extension<Forwarded>>,
-    local: Option<Extension<LocalOnly>>,
-    Params(params): Params<PauseParams>,
-) -> Answer {
-    let forwarded = forwarded.as_deref();
-    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: false };
+    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: PAUSED };
     request.run(&consumers, &shared).await
 }
 

@@ -227,7 +227,7 @@ impl<DB: Database> Inbox<DB> {
         let handle = consumer.handle();
         if self.group_commit.is_none() {
             handle.set_concurrency(
-                handle.uncapped_concurrency().min(shares::capacity(self.pool())),
+                handle.extension().uncapped_concurrency().min(shares::capacity(self.pool())),
             )?;
         }
         let applier = self.applier(handle.subscription()).of_consumer(handle, self.group_commit);

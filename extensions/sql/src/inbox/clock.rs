@@ -20,7 +20,7 @@ impl<'a> TurnClock<'a> {
 
     fn set_waiting(&self, is_waiting: bool) {
         if let Some(handle) = self.0 {
-            handle.set_turn_waiting(self.1, is_waiting);
+            handle.extension().set_turn_waiting(self.1, is_waiting);
         }
     }
 }
@@ -28,7 +28,7 @@ impl<'a> TurnClock<'a> {
 impl Drop for TurnClock<'_> {
     fn drop(&mut self) {
         if let Some(handle) = self.0 {
-            handle.forget_turn_waits(self.1);
+            handle.extension().forget_turn_waits(self.1);
         }
     }
 }

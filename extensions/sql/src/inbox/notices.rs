@@ -35,8 +35,12 @@ impl Notices {
         }
         drop(reported);
         let text = match (notice, &self.handle) {
-            (Notice::Replay, Some(it)) => return it.warn_replay_skipped(partition, offset),
-            (Notice::EventIdReused, Some(it)) => return it.warn_event_id_reused(partition, offset),
+            (Notice::Replay, Some(it)) => {
+                return it.extension().warn_replay_skipped(partition, offset);
+            }
+            (Notice::EventIdReused, Some(it)) => {
+                return it.extension().warn_event_id_reused(partition, offset);
+            }
             (Notice::Replay, None) => {
                 "is skipped, because it was applied before; to apply records again, use `Inbox::seek`"
             }

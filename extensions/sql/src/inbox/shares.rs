@@ -172,14 +172,15 @@ impl Member {
             if self.is_grouped {
                 self.wake();
             } else {
-                self.handle.cap_concurrency(cap);
+                self.handle.extension().cap_concurrency(cap);
             }
         }
     }
 
     /// How many connections it could use.
     fn wanted(&self, capacity: usize) -> usize {
-        self.handle.uncapped_concurrency().min(if self.is_grouped { capacity } else { usize::MAX })
+        let concurrency = self.handle.extension().uncapped_concurrency();
+        if self.is_grouped { concurrency.min(capacity) } else { concurrency }
     }
 
     fn wake(&mut self) {

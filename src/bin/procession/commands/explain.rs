@@ -15,7 +15,7 @@ use super::deleted::Deleted;
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::{Location, LogArgs, Readable};
+use crate::location::{Location, LogArgs, Readable, location_parser};
 use crate::output::Output;
 use crate::output::names::{self, shell_word};
 use crate::output::phrases::{count, duration};
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     subscription: Option<String>,
     /// A park or dead-letter log of the subscription; may be repeated
-    #[arg(long, value_name = "LOG", value_parser = Location::parser())]
+    #[arg(long, value_name = "LOG", value_parser = location_parser())]
     park: Vec<Location>,
     /// The key's partition, if its producer does not use the default partitioner
     #[arg(long, value_name = "N")]
@@ -238,13 +238,13 @@ async fn explain<'a>(
     };
     if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
         advice.push(
-            "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `Handle::explain` shows what it waits for."
+            "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `Handle::explain_group` shows what it waits for."
                 .to_owned(),
         );
     } else if let Some(head) = waiting {
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
-            State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `Handle::explain` shows its current turn.",
+            State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `Handle::explain_group` shows its current turn.",
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `procession admin explain` shows retries and pauses.",
         }.to_owned());

@@ -32,7 +32,7 @@ impl Opaque {
                 "The progress is in an overflow log, which only `Handle::explain_group` can read."
             }
             Self::Extractor => {
-                "The subscription orders by an `ordering_key`, which only `Handle::explain` can apply."
+                "The subscription orders by an `ordering_key`, which only `Handle::explain_group` can apply."
             }
         }
     }

@@ -5,7 +5,7 @@ use procession::{Damage, FileLog, VerifyReport};
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::location::Location;
+use crate::location::{Location, location_parser};
 use crate::output::phrases::count;
 use crate::output::{Output, names};
 
@@ -18,7 +18,7 @@ use crate::output::{Output, names};
   procession verify data/orders")]
 pub(crate) struct Args {
     /// The folder of a file log
-    #[arg(value_name = "LOG", value_parser = Location::parser())]
+    #[arg(value_name = "LOG", value_parser = location_parser())]
     location: Location,
 }
 

@@ -1,24 +1,20 @@
 //! Names a log on the command line, and opens it for reading or writing.
 
-#[path = "../../../any_log/location.rs"]
-mod address;
 mod open;
 mod properties;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use procession::AnyLog;
+pub(crate) use procession::location::Location;
 
-pub(crate) use self::address::Location;
 pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
 pub(crate) use self::properties::ClientArgs;
 use crate::error::CliError;
 
-impl Location {
-    /// For clap's `value_parser`.
-    pub(crate) fn parser() -> impl TypedValueParser<Value = Self> {
-        OsStringValueParser::new().try_map(|text| Self::parse(&text))
-    }
+/// For clap's `value_parser`.
+pub(crate) fn location_parser() -> impl TypedValueParser<Value = Location> {
+    OsStringValueParser::new().try_map(|text| Location::parse(&text))
 }
 
 /// The positional `LOG` and its client properties. Flatten it into a command's arguments.
@@ -26,7 +22,7 @@ impl Location {
 #[command(about = None, long_about = None)]
 pub(crate) struct LogArgs {
     /// The folder of a file log, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
-    #[arg(value_name = "LOG", value_parser = Location::parser())]
+    #[arg(value_name = "LOG", value_parser = location_parser())]
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) client: ClientArgs,

@@ -10,7 +10,7 @@ use procession::KafkaLog;
 use procession::PostgresLog;
 use procession::{AnyLog, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
 
-use super::address::Location;
+use super::Location;
 use super::properties::ClientArgs;
 use crate::error::CliError;
 

@@ -154,7 +154,7 @@ impl Run {
         for slot in &self.slots {
             if let State::Up(running) = &slot.state {
                 for group in 0..self.world.plan.groups {
-                    running.handle.release(format!("g{group}"));
+                    running.handle.retry_blocked(format!("g{group}"));
                 }
             }
         }

@@ -7,6 +7,7 @@ use crate::Error;
 use crate::controls::{ControlLog, ControlStore};
 use crate::log::Log;
 
+/// # Stored controls
 impl ConsumerBuilder {
     /// Keeps the [stored controls](crate::Handle::store_control) in the first partition of `log`. File logs and
     /// PostgreSQL do not need this. On Kafka, use a topic with `cleanup.policy=compact`. Any number of subscriptions may

@@ -9,6 +9,7 @@ use crate::log::Log;
 use crate::membership::{Membership, Subscription};
 use crate::store::OffsetStore;
 
+/// # Logs that come and go
 impl ConsumerBuilder {
     /// Creates a builder for a subscription whose `membership` calls [`Inlet::add_log`](crate::Inlet::add_log) and
     /// [`Inlet::remove_log`](crate::Inlet::remove_log), such as one on a pattern of topics. For backends.

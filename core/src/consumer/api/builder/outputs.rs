@@ -15,6 +15,7 @@ const OUTPUTS_MAX: Budget = Budget::new(100_000, 64 << 20);
 pub(super) type OpenTransactions =
     Box<dyn FnOnce(&[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error> + Send + Sync>;
 
+/// # Outputs
 impl ConsumerBuilder {
     /// Lets turns [`emit`](crate::Turn::emit) to `output`, which may be on any backend. May be called repeatedly.
     ///

@@ -8,6 +8,7 @@ use crate::log::Log;
 use crate::overflow::{Overflow, RECORD_BYTES};
 use crate::types::OverflowPointer;
 
+/// # Progress that exceeds its store
 impl ConsumerBuilder {
     /// Keeps progress that exceeds [`progress_bytes_max`](Self::progress_bytes_max) in `log`. On Kafka, only the
     /// budget then limits how many groups are [isolated](Self::isolated_groups_max). Without a size limit, this

@@ -107,6 +107,7 @@ pub struct ConsumerSettings {
     member_name: Option<String>,
 }
 
+/// # Settings from a file
 impl ConsumerBuilder {
     /// Applies the settings that are present, and keeps the others. Call it after setting your own defaults.
     /// [`build`](Self::build) refuses invalid values, such as a concurrency of 0.

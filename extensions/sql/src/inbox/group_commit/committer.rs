@@ -95,7 +95,7 @@ impl<DB: Database> Committer<DB> {
         let (limit, begun) = (self.limit, Instant::now());
         let mut tx = SharedTransaction { turns, open: Some(open), lent: None, backend, limit };
         let result = tx.apply(&first, &key, &self.notices, &self.shared.hosts).await;
-        self.handle.count_group_commit(result.is_ok());
+        self.handle.extension().count_group_commit(result.is_ok());
         match result {
             Ok(handled) => {
                 for (turn, (duplicates, timer)) in tx.turns.into_iter().zip(handled) {

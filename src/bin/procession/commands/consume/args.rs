@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::admin::AdminArgs;
 use super::http::HttpArgs;
-use crate::location::{Location, LogArgs};
+use crate::location::{Location, LogArgs, location_parser};
 use crate::output::LogFormat;
 
 /// Print a subscription's records, or pass each to a command or an HTTP endpoint, in order per key
@@ -81,7 +81,7 @@ pub(crate) struct Args {
     #[arg(long, requires = "handler")]
     pub(super) circuit_breaker: bool,
     /// Move a failed record and the later ones of its key to this log, instead of stopping
-    #[arg(long, value_name = "LOG", value_parser = Location::parser())]
+    #[arg(long, value_name = "LOG", value_parser = location_parser())]
     pub(super) park: Option<Location>,
     /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run
     #[arg(long)]

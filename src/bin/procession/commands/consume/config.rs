@@ -157,12 +157,6 @@ impl<'de> Deserialize<'de> for PolicyName {
     }
 }
 
-impl<'de> Deserialize<'de> for Location {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Self::parse(String::deserialize(from)?.as_ref()).map_err(D::Error::custom)
-    }
-}
-
 fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     let limit = humantime::parse_duration(&String::deserialize(from)?).ok();
     let invalid =

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use procession::{GroupKey, LetterKind, Offset, Partition};
 
-use crate::location::{ClientArgs, Location};
+use crate::location::{ClientArgs, Location, location_parser};
 use crate::output::names;
 
 /// Whether a command applies to parked records or to dead letters.
@@ -134,7 +134,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct LetterLog {
     /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
-    #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = Location::parser())]
+    #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = location_parser())]
     pub(super) location: Location,
     #[command(flatten)]
     pub(super) client: ClientArgs,

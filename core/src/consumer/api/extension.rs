@@ -1,4 +1,4 @@
-//! What the SQL inbox needs from its consumer. Hidden, because it is no use to an application.
+//! What this project's extensions need from a consumer. It is hidden from the docs, and may change in any release.
 
 use std::sync::Arc;
 
@@ -41,11 +41,23 @@ impl ConsumerBuilder {
     }
 }
 
-#[doc(hidden)]
 impl Handle {
+    /// The calls that only extensions need.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn extension(&self) -> ExtensionHandle<'_> {
+        ExtensionHandle(self)
+    }
+}
+
+/// Lets an extension that wraps the handler, such as the SQL inbox, limit and report on a running consumer.
+#[derive(Clone, Copy, Debug)]
+pub struct ExtensionHandle<'a>(&'a Handle);
+
+impl ExtensionHandle<'_> {
     /// Runs at most `turns` turns, whatever the concurrency is set to.
     pub fn cap_concurrency(&self, turns: usize) {
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.0.engine() {
             engine.cap_concurrency(turns.max(1));
         }
     }
@@ -53,40 +65,40 @@ impl Handle {
     /// The concurrency as it was set; 0 once the consumer has stopped.
     #[must_use]
     pub fn uncapped_concurrency(&self) -> usize {
-        self.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
+        self.0.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
     }
 
     /// Stops or continues the turn's timeout. Call [`forget_turn_waits`](Self::forget_turn_waits) when the turn ends.
     pub fn set_turn_waiting(&self, turn: TurnId, is_waiting: bool) {
-        if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
+        if let Some(engine) = self.0.engine().filter(|it| it.options().turn_timeout.is_some()) {
             engine.excluded_time.set_waiting(turn, is_waiting, engine.runtime.now());
         }
     }
 
     /// Frees what [`set_turn_waiting`](Self::set_turn_waiting) has stored.
     pub fn forget_turn_waits(&self, turn: TurnId) {
-        if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
+        if let Some(engine) = self.0.engine().filter(|it| it.options().turn_timeout.is_some()) {
             engine.excluded_time.forget(turn);
         }
     }
 
     /// Counts a transaction that several turns shared. Call it before they end.
     pub fn count_group_commit(&self, is_committed: bool) {
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.0.engine() {
             engine.locked(|state| state.count_group_commit(is_committed));
         }
     }
 
     /// Reports [`Warning::ReplaySkipped`].
     pub fn warn_replay_skipped(&self, partition: PartitionId, offset: Offset) {
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.0.engine() {
             engine.warn(&Warning::ReplaySkipped { partition, offset });
         }
     }
 
     /// Reports [`Warning::EventIdReused`].
     pub fn warn_event_id_reused(&self, partition: PartitionId, offset: Offset) {
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.0.engine() {
             engine.warn(&Warning::EventIdReused { partition, offset });
         }
     }

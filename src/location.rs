@@ -1,4 +1,4 @@
-//! Parses the path or URL of a log. The CLI compiles this file too, so that both accept the same locations.
+//! Parses the path or URL of a log. It is exported only for the CLI, and may change in any release.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -12,7 +12,7 @@ const SHOWN: [&str; 8] =
 
 /// Where a log is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Location {
+pub enum Location {
     File(PathBuf),
     /// `brokers` is a comma-separated list of `HOST:PORT`.
     Kafka {
@@ -24,11 +24,14 @@ pub(crate) enum Location {
 
 /// It is displayed without its password.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct PostgresUrl(pub(crate) String);
+pub struct PostgresUrl(pub String);
 
 impl Location {
-    /// Paths need not be UTF-8. No error repeats the text, which may contain a password.
-    pub(crate) fn parse(text: &OsStr) -> Result<Self, &'static str> {
+    /// Paths need not be UTF-8.
+    ///
+    /// # Errors
+    /// The form that was expected. It does not repeat the text, which may contain a password.
+    pub fn parse(text: &OsStr) -> Result<Self, &'static str> {
         let file = |path: &OsStr| match path.is_empty() {
             true => Err(MALFORMED),
             // A connection string of libpq or JDBC, which errors about a folder would repeat.
@@ -70,6 +73,13 @@ impl Location {
             (scheme, Some(_)) if !scheme.contains('/') => Err(MALFORMED),
             _ => file(text),
         }
+    }
+}
+
+#[cfg(feature = "cli")]
+impl<'de> serde::Deserialize<'de> for Location {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::parse(String::deserialize(from)?.as_ref()).map_err(serde::de::Error::custom)
     }
 }
 
