@@ -144,7 +144,7 @@ impl Reconciler {
         let predates_checkpoints =
             marks.checkpoints.is_none() && (marks.open || !marks.letters.is_empty());
         let continues_from = match checkpoint {
-            Some(checkpoint) => Some(checkpoint.epoch),
+            Some(checkpoint) => Some(checkpoint.continuation.stored()),
             None => predates_checkpoints.then_some(Epoch::FIRST),
         };
         Ok(Self {
@@ -204,7 +204,7 @@ impl Reconciler {
 
     /// Whether `epoch` is later than that of the claim that committed the progress.
     pub(super) fn precedes(&self, epoch: Epoch) -> bool {
-        self.checkpoint.is_some_and(|checkpoint| checkpoint.epoch < epoch)
+        self.checkpoint.is_some_and(|checkpoint| checkpoint.continuation.stored() < epoch)
     }
 
     /// Whether the claim with this `epoch` is known to have committed nothing.
@@ -269,8 +269,7 @@ impl Reconciler {
         }
         // A claim commits the `open` mark before its first turn. If a later claim ran a turn and the mark is
         // missing, older progress has been restored over that commit.
-        let is_restored =
-            self.closed_cleanly && attempts > 0 && self.checkpoint.is_some_and(|c| c.epoch < epoch);
+        let is_restored = self.closed_cleanly && attempts > 0 && self.precedes(epoch);
         if is_restored && self.continues_from.take().is_some() {
             self.uncovered.iter_mut().for_each(|letter| letter.from_crash = false);
         }

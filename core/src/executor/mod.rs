@@ -3,6 +3,7 @@
 mod chains;
 mod circuit;
 mod explain;
+mod extended;
 mod hold;
 mod lag;
 mod order;
@@ -16,6 +17,7 @@ mod window;
 pub use chains::{Chains, ChainsOptions};
 pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules, Fate};
 pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
+pub(crate) use extended::ExtendedExecutor;
 pub use hold::Hold;
 pub(crate) use lag::LagEvent;
 pub use order::Order;
@@ -23,8 +25,8 @@ pub(crate) use overview::{ClaimOverview, Overview};
 #[cfg(feature = "serde")]
 pub(crate) use rate::Rate;
 pub(crate) use rate::{Portion, RateLimiter, Spacing};
-pub(crate) use tenant::TenantOptions;
 pub use tenant::{TenantCounts, TenantLimits, TenantState, TenantStatus};
+pub(crate) use tenant::{TenantFailure, TenantOptions};
 pub(crate) use timeline::Timeline;
 pub(crate) use turn::Singly;
 pub use turn::{Scope, Turn, TurnId};
@@ -67,6 +69,18 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// - **Bounds.** [`credit`](Self::credit) limits the records and bytes in memory. If progress has a
 ///   size limit, it never exceeds it.
 /// - **Time.** The current time comes only from the `now` arguments.
+///
+/// # What a custom executor lacks
+/// These features need more than this trait offers, so only the default executor has them. A [`Chains`] that is passed
+/// to [`executor`](crate::ConsumerBuilder::executor) counts as a custom one.
+///
+/// | Feature | With a custom executor |
+/// |---|---|
+/// | [Isolation](crate::ConsumerBuilder::isolated_groups_max) of lagging groups | A group that fills its partition's budget stops that partition from being read |
+/// | [`tenant`](crate::ConsumerBuilder::tenant), [`keep_newest`](crate::ConsumerBuilder::keep_newest), [`exactly_once`](crate::ConsumerBuilder::exactly_once) | `build` refuses them |
+/// | The builder's `order`, `batch` and `group_interval` | `build` refuses them; set them on the executor |
+/// | [`Status`](crate::Status) | It lists only the hottest groups, and does not count ready, waiting or isolated ones |
+/// | [`Health`](crate::Health) | It does not report blocked partitions, or ready records that do not start |
 ///
 /// # Conformance
 /// Test an implementation with `executor_suite!` from `procession-conformance`, which runs these

@@ -227,3 +227,10 @@ pub struct TenantCounts {
     /// Those whose circuit breaker is open.
     pub circuit_open: usize,
 }
+
+/// What a failed turn has done to the circuit breaker of its tenant.
+pub(crate) struct TenantFailure {
+    pub(crate) tenant: GroupKey,
+    pub(crate) was_open: bool,
+    pub(crate) is_open: bool,
+}

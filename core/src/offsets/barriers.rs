@@ -10,7 +10,7 @@ use crate::Error;
 use crate::dead_letter::{end_of, read_next};
 use crate::log::{Chunk, Log, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
-use crate::types::{IsolatedProgress, Marks, Offset, Partition, Progress, Timestamp};
+use crate::types::{IsolatedProgress, Offset, Partition, Progress, Timestamp};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
                              position, or leave one member running and repeat the seek for all partitions";
@@ -221,7 +221,6 @@ async fn first_time(log: &dyn Log, partition: Partition) -> Result<Option<Timest
 
 /// Whether the next claim may restore dead letters, because the partition is or will be `moved` past their replay.
 fn abandons_replay(progress: &Progress, moved: Option<Offset>) -> bool {
-    let marks = Marks::from_bytes(&progress.other_marks()).unwrap_or_default();
-    let mut checkpoints = marks.checkpoints.into_iter().flatten();
+    let mut checkpoints = progress.decode_marks().checkpoints.into_iter().flatten();
     checkpoints.any(|it| it.abandons_replay(progress.next, moved.unwrap_or(progress.next)))
 }

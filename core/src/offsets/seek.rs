@@ -6,7 +6,7 @@ use super::access::{Access, Change};
 use super::barriers::Planned;
 use super::target::SeekTo;
 use crate::log::Position;
-use crate::types::{Epoch, LogUuid, Marks, Offset, Partition, Progress};
+use crate::types::{Continuation, Epoch, LogUuid, Marks, Offset, Partition, Progress};
 use crate::{Error, ErrorKind};
 
 const ACTION: &str = "seek";
@@ -196,8 +196,7 @@ pub(super) async fn check_barriers(access: &Access, mut planned: Planned<'_>) ->
 /// because another seek may follow before the next run.
 pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     // A seek is the remedy for malformed marks.
-    let Marks { letters, checkpoints, .. } =
-        Marks::from_bytes(&progress.other_marks()).unwrap_or_default();
+    let Marks { letters, checkpoints, .. } = progress.decode_marks();
     // A claim skips the source records of dead letters from the checkpoint's epoch on, or of all dead letters if
     // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
     let mut checkpoints = checkpoints.unwrap_or_default();
@@ -208,7 +207,9 @@ pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     let is_replaying = checkpoints.iter().any(|checkpoint| checkpoint.replay.is_some());
     let has_finished_above = !progress.done.is_empty() || progress.isolated().is_some();
     let left = progress.left_by_seek().or_else(|| has_finished_above.then(|| progress.clone()));
-    checkpoints.iter_mut().for_each(|checkpoint| checkpoint.epoch = Epoch::LAST);
+    for checkpoint in &mut checkpoints {
+        checkpoint.continuation = Continuation::Reset;
+    }
     let marks = Marks { letters, checkpoints: Some(checkpoints), ..Marks::default() };
     // A skipped record that stays finished may have a dead letter, which only the next claim retires.
     let mut skipped = progress.skipped();

@@ -264,5 +264,5 @@ fn finished(old: &Progress, offset: Offset, key: Option<&GroupKey>) -> Result<Pr
     };
     let mut skipped = old.skipped();
     skipped.insert(offset);
-    Ok(new.with_skipped(&skipped).with_copied(false))
+    Ok(new.with_marks(|marks| (marks.skipped, marks.is_copied) = (skipped, false)))
 }

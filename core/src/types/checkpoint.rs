@@ -18,14 +18,66 @@ use super::{Epoch, LogUuid, Offset, Partition};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub(crate) log: LogName,
-    /// The claim that committed it. The progress already accounts for dead letters of older epochs.
-    pub(crate) epoch: Epoch,
+    pub(crate) continuation: Continuation,
     /// The partition of the dead-letter log that stores the dead letters.
     pub(crate) partition: Partition,
     pub(crate) oldest: Oldest,
     /// The last dead letter of a held group, or of any group if none is held. A restored or truncated log lacks it.
     pub(crate) newest: Option<Offset>,
     pub(crate) replay: Option<Replay>,
+}
+
+/// Which dead letters continue the progress, so that their source records count as finished. It is stored as one epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Continuation {
+    /// Those from the claim that committed it on. The progress already accounts for those of older epochs.
+    Epoch(Epoch),
+    /// None, because the progress was moved, as by a seek. Stored as [`Epoch::LAST`].
+    Reset,
+    /// As `Epoch` for a reader that can use the cursors beside it, and as `Reset` for any other. Stored with a high bit
+    /// set; see `raised_epochs.rs`.
+    Raised(Epoch),
+}
+
+impl Continuation {
+    const RAISED_BIT: u64 = 1 << 52;
+    /// Only lower epochs are raised, so that the result is never [`Epoch::LAST`].
+    const RAISABLE_BELOW: u64 = Self::RAISED_BIT / 2;
+
+    pub(crate) fn from_stored(stored: Epoch) -> Self {
+        match Epoch::new(stored.get() ^ Self::RAISED_BIT) {
+            _ if stored == Epoch::LAST => Self::Reset,
+            Some(real) if real.get() < Self::RAISABLE_BELOW => Self::Raised(real),
+            _ => Self::Epoch(stored),
+        }
+    }
+
+    /// Unless it is `Epoch`, this is above the epoch of every dead letter.
+    pub(crate) fn stored(self) -> Epoch {
+        match self {
+            Self::Epoch(epoch) => epoch,
+            Self::Reset => Epoch::LAST,
+            Self::Raised(epoch) => {
+                Epoch::new(epoch.get() | Self::RAISED_BIT).unwrap_or(Epoch::LAST)
+            }
+        }
+    }
+
+    /// Returns `None` if it cannot be raised.
+    pub(super) const fn raised(self) -> Option<Self> {
+        match self {
+            Self::Epoch(epoch) if epoch.get() < Self::RAISABLE_BELOW => Some(Self::Raised(epoch)),
+            _ => None,
+        }
+    }
+
+    /// Returns `None` if it is not raised.
+    pub(super) const fn lowered(self) -> Option<Self> {
+        match self {
+            Self::Raised(epoch) => Some(Self::Epoch(epoch)),
+            _ => None,
+        }
+    }
 }
 
 /// Dead letters were retired because their source records are delivered again, and the progress has not passed all of
@@ -78,13 +130,17 @@ impl Checkpoint {
 
     /// What is left of its replay, in progress that is stored at `next`.
     pub(crate) fn unfinished_replay(&self, next: Offset) -> Option<Replay> {
-        // A seek sets that epoch. Otherwise the records below `next` have run.
-        if self.epoch == Epoch::LAST { self.replay } else { self.replay?.after(next) }
+        // Unless a seek has set `next`, the records below it have run.
+        if self.continuation == Continuation::Reset {
+            self.replay
+        } else {
+            self.replay?.after(next)
+        }
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.log.0.to_be_bytes());
-        put_varint(out, self.epoch.get());
+        put_varint(out, self.continuation.stored().get());
         put_varint(out, self.partition.get().into());
         for offset in [self.oldest.any, self.oldest.held] {
             put_varint(out, offset.map_or(0, |offset| offset.after().get()));
@@ -112,7 +168,7 @@ impl Checkpoint {
     pub(super) fn write_replay(&self, out: &mut Vec<u8>) {
         if let Some(Replay { from, to, claimed }) = self.replay {
             out.extend_from_slice(&self.log.0.to_be_bytes());
-            for number in [self.epoch.get(), from.get(), to.get(), claimed.get()] {
+            for number in [self.continuation.stored().get(), from.get(), to.get(), claimed.get()] {
                 put_varint(out, number);
             }
         }
@@ -125,7 +181,9 @@ impl Checkpoint {
             let mut offset = || take_varint(&mut bytes).map(Offset::new);
             let replay = Replay { from: offset()?, to: offset()?, claimed: offset()? };
             // An older version carries the mark into a later epoch without updating it.
-            let is_of = |it: &&mut Self| (it.log.0.to_be_bytes(), it.epoch.get()) == (*log, epoch);
+            let is_of = |it: &&mut Self| {
+                (it.log.0.to_be_bytes(), it.continuation.stored().get()) == (*log, epoch)
+            };
             if let Some(checkpoint) = all.iter_mut().find(is_of) {
                 checkpoint.replay = Some(replay);
             }
@@ -138,11 +196,11 @@ impl Checkpoint {
         while let Some((log, rest)) = bytes.split_first_chunk() {
             bytes = rest;
             let log = LogName(u32::from_be_bytes(*log));
-            let epoch = Epoch::new(take_varint(&mut bytes)?)?;
+            let continuation = Continuation::from_stored(Epoch::new(take_varint(&mut bytes)?)?);
             let partition = Partition::new(take_varint(&mut bytes)?.try_into().ok()?);
             let mut offset = || Some(take_varint(&mut bytes)?.checked_sub(1).map(Offset::new));
             let oldest = Oldest { any: offset()?, held: offset()? };
-            all.push(Self { log, epoch, partition, oldest, newest: None, replay: None });
+            all.push(Self { log, continuation, partition, oldest, newest: None, replay: None });
         }
         bytes.is_empty().then_some(all)
     }
@@ -175,10 +233,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_continuation_has_its_stored_epoch() {
+        let epoch = |number| Epoch::new(number).unwrap();
+        let highest_raisable = (1 << 51) - 1;
+        for (continuation, stored) in [
+            (Continuation::Epoch(epoch(7)), 7),
+            (Continuation::Epoch(epoch(3 << 51)), 3 << 51),
+            (Continuation::Raised(epoch(7)), (1 << 52) + 7),
+            (Continuation::Raised(epoch(highest_raisable)), (1 << 52) + highest_raisable),
+            (Continuation::Reset, (1 << 53) - 1),
+        ] {
+            assert_eq!(continuation.stored(), epoch(stored));
+            assert_eq!(Continuation::from_stored(epoch(stored)), continuation);
+        }
+        assert_eq!(Continuation::Epoch(epoch(highest_raisable + 1)).raised(), None);
+    }
+
+    #[test]
     fn the_encoding_is_stable_and_truncation_is_detected() {
         let checkpoint = Checkpoint {
             log: LogName(0x0102_0304),
-            epoch: Epoch::new(300).unwrap(),
+            continuation: Continuation::Epoch(Epoch::new(300).unwrap()),
             partition: Partition::new(7),
             oldest: Oldest::default().with(Offset::ZERO, false),
             newest: None,
@@ -199,7 +274,7 @@ mod tests {
 
         let [from, to, claimed] = [3, 9, 1].map(Offset::new);
         let replaying = Checkpoint { replay: Some(Replay { from, to, claimed }), ..checkpoint };
-        let later = Checkpoint { epoch: Epoch::LAST, ..checkpoint };
+        let later = Checkpoint { continuation: Continuation::Reset, ..checkpoint };
         let (mut bytes, mut read) = (Vec::new(), [later, checkpoint]);
         replaying.write_replay(&mut bytes);
         assert_eq!(bytes, [1, 2, 3, 4, 0xac, 2, 3, 9, 1]);

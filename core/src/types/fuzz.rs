@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use procession_fuzz::Fuzzer;
 
-use super::checkpoint::{Checkpoint, LogName, Oldest};
+use super::checkpoint::{Checkpoint, Continuation, LogName, Oldest};
 use super::isolated::{GroupCursor, IsolatedProgress, TenantCursor, checksum};
+use super::key_digest::StoredDigest;
 use super::marks::Marks;
 use super::progress::{put_varint, take_varint};
-use super::{Epoch, Offset, Partition, Progress, Ranges};
+use super::{Epoch, Fingerprint, Offset, Partition, Progress, Ranges};
 
 fn progress(next: u64, done: &[(u64, u64)]) -> Progress {
     let mut ranges = Ranges::default();
@@ -18,7 +19,7 @@ fn progress(next: u64, done: &[(u64, u64)]) -> Progress {
 fn marks() -> Marks {
     let checkpoint = Checkpoint {
         log: LogName(7),
-        epoch: Epoch::FIRST,
+        continuation: Continuation::Epoch(Epoch::FIRST),
         partition: Partition::new(3),
         oldest: Oldest::default().with(Offset::new(300), true),
         newest: Some(Offset::new(400)),
@@ -30,6 +31,12 @@ fn marks() -> Marks {
         suspects: [(Offset::new(10), 1), (Offset::new(500), 2)].into(),
         letters: [LogName(7), LogName(9)].into(),
         checkpoints: Some(vec![checkpoint, Checkpoint { log: LogName(9), ..checkpoint }]),
+        skipped: [Offset::new(3), Offset::new(700)].into(),
+        key_digest: StoredDigest::read(&[5, 4, 0, 0, 0, 1, 0, 0, 0, 2, 1, 7, 1]),
+        is_copied: true,
+        fingerprint: Fingerprint::read(&[7; 9]),
+        left_by_seek: Some(progress(2, &[(4, 5)])),
+        committer: Some(Epoch::FIRST),
         others: [(200, Bytes::from_static(b"newer"))].into(),
     }
 }

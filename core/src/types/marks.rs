@@ -9,19 +9,28 @@
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
 //!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
 //!   5 newest       n x newest                         one per checkpoint with unfinished dead letters
-//! 6, 7, 100-103    see `extra_marks.rs`
+//!   6 skipped      n x (gap: varint)                  records that an operator skipped, ascending
+//!   7 keys         see `key_digest.rs`                only beside cursors
 //!   8 replays      n x replay                         one per checkpoint whose retired dead letters are being replayed
+//! 100 copied       (empty)                            two stores have this progress
+//! 101 finished     see `fingerprint.rs`               only in a custom store
+//! 102 left         progress                           what a seek replaced during a replay of dead letters
+//! 103 committer    epoch: varint                      the checkpoints' epoch before they were reset
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
-//! Unknown tags are preserved. Progress without marks means that the last owner shut down cleanly.
+//! Unknown tags are preserved. Progress without marks means that the last owner shut down cleanly. A malformed value is
+//! an error for tags 2 to 5 and 8, and counts as absent for the others.
+//!
+//! To add a mark, give it a tag, a field of [`Marks`], and a case in `write_entries` and `read_entry`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::key_digest::StoredDigest;
 use super::progress::{put_varint, take_varint};
-use super::{Checkpoint, LogName, LogUuid, Offset, Progress};
+use super::{Checkpoint, Epoch, Fingerprint, LogName, Offset, Progress};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
@@ -29,7 +38,13 @@ const SUSPECTS: u8 = 2;
 const LETTERS: u8 = 3;
 const CHECKPOINTS: u8 = 4;
 const NEWEST: u8 = 5;
+const SKIPPED: u8 = 6;
+const KEYS: u8 = 7;
 const REPLAYS: u8 = 8;
+const COPIED: u8 = 100;
+const FINISHED: u8 = 101;
+const LEFT: u8 = 102;
+const COMMITTER: u8 = 103;
 
 /// The decoded marks of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -46,13 +61,25 @@ pub(crate) struct Marks {
     pub(crate) letters: BTreeSet<LogName>,
     /// One for each dead-letter log of the writer. `None` if the writer keeps no checkpoints.
     pub(crate) checkpoints: Option<Vec<Checkpoint>>,
+    /// Finished records that never ran, because an operator skipped them. Unlike other finished records, they may
+    /// still have a dead letter, and earlier records of their groups may be unfinished.
+    pub(crate) skipped: BTreeSet<Offset>,
+    /// See [`Progress::key_digest`].
+    pub(crate) key_digest: Option<StoredDigest>,
+    /// A subscription over several logs wrote the progress to two stores, and nothing else has changed it since.
+    pub(crate) is_copied: bool,
+    pub(crate) fingerprint: Option<Fingerprint>,
+    /// The progress that a seek replaced. Retired letters of the records that it covers must not be restored.
+    pub(crate) left_by_seek: Option<Progress>,
+    /// See [`Progress::committer`].
+    pub(crate) committer: Option<Epoch>,
     /// Entries with unknown tags.
     pub(crate) others: BTreeMap<u8, Bytes>,
 }
 
 impl Marks {
-    /// An upper bound for the encoded size with this many suspects and dead-letter logs, excluding
-    /// checkpoints, unknown entries and `crashed_below`.
+    /// An upper bound for the encoded size with this many suspects and dead-letter logs. It covers only
+    /// `open`, `suspects` and `letters`.
     pub(crate) const fn bytes_max(suspects: usize, logs: usize) -> usize {
         let letters = if logs > 0 { 1 + 10 + 4 * logs } else { 0 };
         2 + 1 + 10 + 15 * suspects + letters
@@ -80,34 +107,7 @@ impl Marks {
 
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut entries = self.others.clone();
-        if self.open {
-            let mut value = Vec::new();
-            if let Some(below) = self.crashed_below {
-                put_varint(&mut value, below.get());
-            }
-            entries.insert(OPEN, value.into());
-        }
-        if !self.suspects.is_empty() {
-            entries.insert(SUSPECTS, self.encode_suspects().into());
-        }
-        if !self.letters.is_empty() {
-            let names = self.letters.iter().flat_map(|name| name.0.to_be_bytes());
-            entries.insert(LETTERS, names.collect());
-        }
-        // An empty list matters only beside other marks, where it distinguishes this writer from an older one.
-        if let Some(all) =
-            self.checkpoints.as_ref().filter(|all| !entries.is_empty() || !all.is_empty())
-        {
-            let mut value = Vec::new();
-            all.iter().for_each(|checkpoint| checkpoint.write(&mut value));
-            entries.insert(CHECKPOINTS, value.into());
-            let mut value = Vec::new();
-            all.iter().for_each(|checkpoint| checkpoint.write_newest(&mut value));
-            entries.extend((!value.is_empty()).then(|| (NEWEST, value.into())));
-            let mut value = Vec::new();
-            all.iter().for_each(|checkpoint| checkpoint.write_replay(&mut value));
-            entries.extend((!value.is_empty()).then(|| (REPLAYS, value.into())));
-        }
+        self.write_entries(&mut entries);
         let mut out = Vec::new();
         for (tag, value) in entries {
             out.push(tag);
@@ -134,58 +134,123 @@ impl Marks {
             let length = usize::try_from(take_varint(&mut rest)?).ok()?;
             let (value, behind) = rest.split_at_checked(length)?;
             rest = behind;
-            match *tag {
-                OPEN => {
-                    marks.open = true;
-                    marks.crashed_below = take_varint(&mut &*value).map(Offset::new);
-                }
-                SUSPECTS => marks.suspects = read_suspects(value)?,
-                LETTERS => marks.letters = read_letters(value)?,
-                CHECKPOINTS => marks.checkpoints = Some(Checkpoint::read_all(value)?),
-                NEWEST => {
-                    let all = marks.checkpoints.as_deref_mut().unwrap_or_default();
-                    Checkpoint::read_newest(value, all)?;
-                }
-                REPLAYS => {
-                    let all = marks.checkpoints.as_deref_mut().unwrap_or_default();
-                    Checkpoint::read_replays(value, all)?;
-                }
-                other => _ = marks.others.insert(other, bytes.slice_ref(value)),
-            }
+            marks.read_entry(*tag, value)?;
         }
         Some(marks)
     }
+
+    fn write_entries(&self, entries: &mut BTreeMap<u8, Bytes>) {
+        let mut put = |tag, value: Vec<u8>| _ = entries.insert(tag, value.into());
+        if self.open {
+            put(OPEN, varints(self.crashed_below.map(Offset::get)));
+        }
+        if !self.suspects.is_empty() {
+            put(SUSPECTS, self.encode_suspects());
+        }
+        if !self.letters.is_empty() {
+            put(LETTERS, self.letters.iter().flat_map(|name| name.0.to_be_bytes()).collect());
+        }
+        if !self.skipped.is_empty() {
+            put(SKIPPED, encode_gaps(&self.skipped));
+        }
+        if let Some(digest) = &self.key_digest {
+            put(KEYS, digest.to_bytes());
+        }
+        if self.is_copied {
+            put(COPIED, Vec::new());
+        }
+        if let Some(fingerprint) = self.fingerprint {
+            put(FINISHED, fingerprint.to_bytes());
+        }
+        if let Some(left) = &self.left_by_seek {
+            put(LEFT, left.to_bytes());
+        }
+        if let Some(epoch) = self.committer {
+            put(COMMITTER, varints([epoch.get()]));
+        }
+        // This must be last: an empty list matters only beside other marks, where it distinguishes this writer from an
+        // older one.
+        if let Some(all) = &self.checkpoints
+            && !(all.is_empty() && entries.is_empty())
+        {
+            write_checkpoints(all, entries);
+        }
+    }
+
+    /// Returns `None` if the value is malformed, and the marks are unusable without it.
+    fn read_entry(&mut self, tag: u8, mut value: &[u8]) -> Option<()> {
+        match tag {
+            OPEN => {
+                self.open = true;
+                self.crashed_below = take_varint(&mut value).map(Offset::new);
+            }
+            SUSPECTS => self.suspects = read_suspects(value)?,
+            LETTERS => self.letters = read_letters(value)?,
+            CHECKPOINTS => self.checkpoints = Some(Checkpoint::read_all(value)?),
+            NEWEST => {
+                Checkpoint::read_newest(
+                    value,
+                    self.checkpoints.as_deref_mut().unwrap_or_default(),
+                )?;
+            }
+            REPLAYS => {
+                Checkpoint::read_replays(
+                    value,
+                    self.checkpoints.as_deref_mut().unwrap_or_default(),
+                )?;
+            }
+            SKIPPED => self.skipped = read_gaps(value),
+            KEYS => self.key_digest = StoredDigest::read(value),
+            COPIED => self.is_copied = true,
+            FINISHED => self.fingerprint = Fingerprint::read(value),
+            LEFT => self.left_by_seek = Progress::from_bytes(value).ok(),
+            COMMITTER => self.committer = take_varint(&mut value).and_then(Epoch::new),
+            _ => _ = self.others.insert(tag, Bytes::copy_from_slice(value)),
+        }
+        Some(())
+    }
 }
 
-impl Progress {
-    /// The number of crashes during which the unfinished record at `offset` was running. A running member counts a
-    /// crash before it starts a suspect, and removes it afterwards. Always 0 if every policy is `Stop`.
-    #[must_use]
-    pub fn crashes(&self, offset: Offset) -> u32 {
-        Marks::read(&self.marks).and_then(|marks| marks.suspects.get(&offset).copied()).unwrap_or(0)
+fn write_checkpoints(all: &[Checkpoint], entries: &mut BTreeMap<u8, Bytes>) {
+    let (mut checkpoints, mut newest, mut replays) = (Vec::new(), Vec::new(), Vec::new());
+    for checkpoint in all {
+        checkpoint.write(&mut checkpoints);
+        checkpoint.write_newest(&mut newest);
+        checkpoint.write_replay(&mut replays);
     }
+    entries.insert(CHECKPOINTS, checkpoints.into());
+    if !newest.is_empty() {
+        entries.insert(NEWEST, newest.into());
+    }
+    if !replays.is_empty() {
+        entries.insert(REPLAYS, replays.into());
+    }
+}
 
-    /// A copy that names a dead-letter log by its `current` identity instead of its `former` one.
-    pub(crate) fn with_renamed_log(&self, former: Option<LogUuid>, current: LogUuid) -> Self {
-        let mut renamed = self.clone();
-        let Some(former) = former.map(LogName::from) else { return renamed };
-        let Some(mut marks) = Marks::read(&self.marks) else { return renamed };
-        let mut is_named = marks.letters.remove(&former);
-        marks.letters.extend(is_named.then(|| LogName::from(current)));
-        for checkpoint in marks.checkpoints.iter_mut().flatten().filter(|it| it.log == former) {
-            (checkpoint.log, is_named) = (current.into(), true);
-        }
-        if is_named {
-            renamed.marks = marks.to_bytes();
-        }
-        renamed
+fn varints(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    let mut value = Vec::new();
+    for number in numbers {
+        put_varint(&mut value, number);
     }
+    value
+}
 
-    /// Whether a dead-letter log holds parked or cascaded groups of this partition. Their records count as finished.
-    #[must_use]
-    pub fn has_parked_groups(&self) -> bool {
-        Marks::read(&self.marks).is_some_and(|marks| !marks.letters.is_empty())
+fn encode_gaps(offsets: &BTreeSet<Offset>) -> Vec<u8> {
+    let (mut value, mut last) = (Vec::new(), 0);
+    for offset in offsets {
+        put_varint(&mut value, offset.get() - last);
+        last = offset.get();
     }
+    value
+}
+
+fn read_gaps(mut value: &[u8]) -> BTreeSet<Offset> {
+    let (mut offsets, mut last) = (BTreeSet::new(), 0_u64);
+    while let Some(offset) = take_varint(&mut value).and_then(|gap| last.checked_add(gap)) {
+        offsets.insert(Offset::new(offset));
+        last = offset;
+    }
+    offsets
 }
 
 fn read_suspects(mut value: &[u8]) -> Option<BTreeMap<Offset, u32>> {
@@ -233,7 +298,7 @@ mod tests {
 
     #[test]
     fn what_others_have_marked_is_kept() {
-        let theirs = [100, 2, 0xff, 0, 200, 0];
+        let theirs = [150, 2, 0xff, 0, 200, 0];
         let bytes = [&theirs[..], &sample().to_bytes()].concat().into();
         let marks = Marks::from_bytes(&bytes).unwrap();
         assert_eq!((marks.open, marks.suspects.len()), (true, 3));

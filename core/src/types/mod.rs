@@ -2,14 +2,16 @@
 
 mod budget;
 mod checkpoint;
-mod extra_marks;
 mod extractor;
 mod filter;
+mod fingerprint;
 #[cfg(test)]
 mod fuzz;
 mod isolated;
+mod key_digest;
 mod kinds;
 mod log_names;
+mod marked_progress;
 mod marks;
 mod one_or_many;
 mod overflow;
@@ -20,13 +22,14 @@ mod record;
 mod tenant;
 
 pub use budget::{Budget, Credit, Permit};
-pub(crate) use checkpoint::{Checkpoint, LogName, Oldest, Replay};
-pub(crate) use extra_marks::{Fingerprint, KeyDigest, UnfinishedSum};
+pub(crate) use checkpoint::{Checkpoint, Continuation, LogName, Oldest, Replay};
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
 pub(crate) use filter::Filter;
+pub(crate) use fingerprint::Fingerprint;
 pub(crate) use isolated::TenantCursor;
 pub use isolated::{GroupCursor, IsolatedProgress};
+pub(crate) use key_digest::{KeyDigest, UnfinishedSum};
 pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use log_names::KnownName;
 pub(crate) use marks::Marks;

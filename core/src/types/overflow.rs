@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::isolated::{TAG, checksum};
 use super::progress::put_varint;
-use super::{Epoch, KeyDigest, Marks, Offset, Partition, Progress};
+use super::{Continuation, KeyDigest, Marks, Offset, Partition, Progress};
 
 /// Record keys have 0 or 1, and key extractors 4 or more.
 const ORDERING: u32 = 2;
@@ -86,7 +86,9 @@ impl Progress {
     pub(crate) fn for_repeat(&self) -> Self {
         let mut plain = self.without_cursors();
         if let Ok(mut marks) = Marks::from_bytes(&plain.marks) {
-            marks.checkpoints.iter_mut().flatten().for_each(|it| it.epoch = Epoch::LAST);
+            for checkpoint in marks.checkpoints.iter_mut().flatten() {
+                checkpoint.continuation = Continuation::Reset;
+            }
             plain.marks = marks.to_bytes();
         }
         plain.with_committer(self.committer())
@@ -106,7 +108,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Checkpoint, LogName, Oldest, Replay};
+    use crate::types::{Checkpoint, Epoch, LogName, Oldest, Replay};
 
     const POINTER: OverflowPointer = OverflowPointer {
         partition: Partition::new(1),
@@ -136,27 +138,29 @@ mod tests {
         let (far, log) = (Offset::new(1 << 63), LogName(7));
         let checkpoint = Checkpoint {
             log,
-            epoch: Epoch::FIRST,
+            continuation: Continuation::Epoch(Epoch::FIRST),
             partition: Partition::new(u32::MAX),
             oldest: Oldest::default().with(far, true),
             newest: Some(far),
             replay: Some(Replay { from: far, to: far, claimed: far }),
         };
-        let marks = |epoch, suspects| Marks {
+        let marks = |continuation, suspects| Marks {
             open: true,
             suspects: (0..suspects).map(|at| (Offset::new(at), 1)).collect(),
             letters: [log].into(),
-            checkpoints: Some(vec![Checkpoint { epoch, ..checkpoint }]),
+            checkpoints: Some(vec![Checkpoint { continuation, ..checkpoint }]),
             ..Marks::default()
         };
         for (suspects, kept) in [(1, 1), (128, 0)] {
-            let whole =
-                Progress { marks: marks(Epoch::FIRST, suspects).to_bytes(), ..Progress::at(far) };
+            let whole = Progress {
+                marks: marks(checkpoint.continuation, suspects).to_bytes(),
+                ..Progress::at(far)
+            };
             let small = whole.replaced_by(POINTER, OverflowPointer::progress_bytes_max(1)).unwrap();
             let committer = [103, 1, Epoch::FIRST.get() as u8];
             assert_eq!(
                 small.other_marks(),
-                [&marks(Epoch::LAST, kept).to_bytes()[..], &committer].concat()
+                [&marks(Continuation::Reset, kept).to_bytes()[..], &committer].concat()
             );
             assert_eq!(small.committer(), Some(Epoch::FIRST));
         }

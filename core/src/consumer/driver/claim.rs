@@ -172,13 +172,13 @@ pub(super) async fn claim(
                 && Marks::from_bytes(&progress.marks).is_ok_and(|marks| marks.open);
             let end = if crashed { offset_at(Position::End).await? } else { None };
             let is_rewound = had_cursors && progress.left_by_seek().is_some();
-            // Their dead letters are retired, and nothing before them is unfinished.
-            let skipped = progress.skipped().split_off(&progress.next);
-            let progress = progress
-                .with_skipped(&skipped)
-                .with_copied(false)
-                .with_left_by_seek(None)
-                .with_committer(None);
+            let progress = progress.with_marks(|marks| {
+                // Their dead letters are retired, and nothing before them is unfinished.
+                marks.skipped.retain(|offset| *offset >= progress.next);
+                marks.is_copied = false;
+                marks.left_by_seek = None;
+                marks.committer = None;
+            });
             if is_rewound {
                 rewind::commit(&engine, claim, &key, &progress, wanted).await?;
             }

@@ -2,10 +2,10 @@
 
 use std::ops::{Deref, DerefMut};
 
-use crate::executor::{Chains, GroupExecutor};
+use crate::executor::{Chains, ExtendedExecutor, GroupExecutor};
 use crate::types::{Budget, Claim};
 
-/// Only the default executor isolates groups, which takes more than the public trait offers.
+/// Only the default executor is also an [`ExtendedExecutor`].
 pub(crate) enum Executor {
     Default(Box<Chains>),
     Custom(Box<dyn GroupExecutor>),
@@ -30,13 +30,13 @@ impl Executor {
     }
 
     #[inline]
-    pub(super) fn chains(&self) -> Option<&Chains> {
-        if let Self::Default(chains) = self { Some(chains) } else { None }
+    pub(super) fn extended(&self) -> Option<&impl ExtendedExecutor> {
+        if let Self::Default(chains) = self { Some(&**chains) } else { None }
     }
 
     #[inline]
-    pub(super) fn chains_mut(&mut self) -> Option<&mut Chains> {
-        if let Self::Default(chains) = self { Some(chains) } else { None }
+    pub(super) fn extended_mut(&mut self) -> Option<&mut impl ExtendedExecutor> {
+        if let Self::Default(chains) = self { Some(&mut **chains) } else { None }
     }
 }
 

@@ -14,10 +14,10 @@ mod dead_letter;
 mod delay;
 mod effects;
 mod executor;
+mod failed_groups;
 #[cfg(test)]
 pub(super) mod fixtures;
 mod hidden;
-mod holds;
 mod key_history;
 mod key_sampler;
 mod leases;

@@ -71,7 +71,7 @@ impl OffsetStore for CopyingStore {
             (epoch, create(own, key, epoch, &progress).await?)
         };
         lock(&self.epochs).insert(key.clone(), own_epoch);
-        let marked = progress.with_copied(true);
+        let marked = progress.with_marks(|marks| marks.is_copied = true);
         put(&*self.first, key, epoch, &marked).await?;
         match put(own, key, own_epoch, &marked).await {
             // `Trimmed`: the original is below what retention has kept, so `out_of_range` decides.
@@ -81,7 +81,9 @@ impl OffsetStore for CopyingStore {
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let mark = |it: &Commit<'_>| self.own(it.key).map(|_| it.progress.with_copied(true));
+        let mark = |it: &Commit<'_>| {
+            self.own(it.key).map(|_| it.progress.with_marks(|marks| marks.is_copied = true))
+        };
         let marked: Vec<_> = batch.iter().map(mark).collect();
         let batch: Vec<_> = (batch.iter().zip(&marked))
             .map(|(it, marked)| Commit { progress: marked.as_ref().unwrap_or(it.progress), ..*it })
@@ -142,11 +144,11 @@ impl OffsetStore for CopyingStore {
 /// The progress that counts, by the table above.
 fn current(original: Option<Progress>, copy: Option<Progress>) -> Option<Progress> {
     let current = match copy {
-        Some(copy) if copy.is_copied() => Some(original.unwrap_or(copy)),
+        Some(copy) if copy.decode_marks().is_copied => Some(original.unwrap_or(copy)),
         Some(changed) => Some(changed),
-        None => original.filter(|it| !it.is_copied()),
+        None => original.filter(|it| !it.decode_marks().is_copied),
     };
-    current.map(|it| it.with_copied(false))
+    current.map(|it| it.with_marks(|marks| marks.is_copied = false))
 }
 
 async fn create(

@@ -101,7 +101,7 @@ impl ExternalStore {
             fingerprint = read_fingerprint(&**log, key, last).await.ok().flatten().or(known);
             lock(&self.places).insert(key.clone(), Place::External(fingerprint));
         }
-        let marked = progress.with_fingerprint(fingerprint);
+        let marked = progress.with_marks(|marks| marks.fingerprint = fingerprint);
         self.progress_bytes_max.is_none_or(|max| marked.to_bytes().len() <= max).then_some(marked)
     }
 
@@ -131,9 +131,10 @@ impl OffsetStore for ExternalStore {
         let Some((epoch, stored)) = self.store.claim(key, floor, start).await? else {
             return Ok(None);
         };
-        let progress = stored.with_fingerprint(None);
+        let progress = stored.with_marks(|marks| marks.fingerprint = None);
         if let Some(Source { log, own, pins }) = self.sources.get(&key.log) {
-            let fingerprint = stored.fingerprint().filter(|it| it.offset < stored.end());
+            let fingerprint =
+                stored.decode_marks().fingerprint.filter(|it| it.offset < stored.end());
             if let Some(fingerprint) = fingerprint {
                 verify(&**log, key, fingerprint).await?;
             }
@@ -182,7 +183,11 @@ impl OffsetStore for ExternalStore {
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        Ok(self.store.read(key).await?.map(|progress| progress.with_fingerprint(None)))
+        Ok(self
+            .store
+            .read(key)
+            .await?
+            .map(|progress| progress.with_marks(|marks| marks.fingerprint = None)))
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {

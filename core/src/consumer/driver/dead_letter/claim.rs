@@ -21,8 +21,8 @@ use crate::membership::OutOfRange;
 use crate::runtime::BoxFuture;
 use crate::store::Key;
 use crate::types::{
-    Checkpoint, Claim, Epoch, LogName, Marks, Offset, Partition, PartitionId, Progress, Record,
-    Replay,
+    Checkpoint, Claim, Continuation, Epoch, LogName, Marks, Offset, Partition, PartitionId,
+    Progress, Record, Replay,
 };
 use crate::{Error, ErrorKind};
 
@@ -471,12 +471,15 @@ fn is_leaving(LoadedIndex { index, .. }: &LoadedIndex, letter: &Uncovered) -> bo
 /// The replay that the previous claim has left unfinished, and the progress that it had made.
 fn replay_of(progress: &Progress, log: LogName) -> Result<Option<(Replay, Progress)>, Error> {
     let mut checkpoints = Marks::from_bytes(&progress.marks)?.checkpoints.into_iter().flatten();
-    Ok(checkpoints.find(|it| it.log == log).and_then(|Checkpoint { epoch, replay, .. }| {
-        // A seek sets that epoch. The records that it passes have not run.
-        let is_moved = epoch == Epoch::LAST;
-        let finished = if is_moved { progress.left_by_seek() } else { Some(progress.clone()) };
-        Some((replay?, finished.unwrap_or_default()))
-    }))
+    let Some(Checkpoint { continuation, replay: Some(replay), .. }) =
+        checkpoints.find(|it| it.log == log)
+    else {
+        return Ok(None);
+    };
+    // The records that a seek passes have not run.
+    let is_moved = continuation == Continuation::Reset;
+    let finished = if is_moved { progress.left_by_seek() } else { Some(progress.clone()) };
+    Ok(Some((replay, finished.unwrap_or_default())))
 }
 
 fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32) -> Warning {

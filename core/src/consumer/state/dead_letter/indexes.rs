@@ -11,7 +11,7 @@ use crate::consumer::state::running::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
-use crate::types::{Checkpoint, Claim, LogId, Offset, PartitionId, Progress};
+use crate::types::{Checkpoint, Claim, Continuation, LogId, Offset, PartitionId, Progress};
 
 /// The minimum time between two log events about retries on one dead-letter log.
 const LOG_RETRY_EVERY: Duration = Duration::from_secs(60);
@@ -87,9 +87,17 @@ impl DeadLetterState {
             if may_compact {
                 owned.index.compact();
             }
-            let (epoch, partition) = (owned.claim.epoch, owned.partition);
+            let (continuation, partition) =
+                (Continuation::from_stored(owned.claim.epoch), owned.partition);
             let (oldest, newest) = owned.index.bounds();
-            Some(Checkpoint { log, epoch, partition, oldest, newest, replay: owned.index.replay })
+            Some(Checkpoint {
+                log,
+                continuation,
+                partition,
+                oldest,
+                newest,
+                replay: owned.index.replay,
+            })
         });
         checkpoints.collect()
     }

@@ -9,7 +9,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::barriers::{Applies, EarlierLetters, Obstacle, View, Waiter};
 use crate::consumer::state::commit::CommitDue;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{BarrierWait, Chains, Order, Scope, Turn};
+use crate::executor::{BarrierWait, ExtendedExecutor, Order, Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::types::{Claim, LogId, Offset, PartitionId};
@@ -130,16 +130,18 @@ impl State {
     /// The claims of a log with unfinished records of groups that can be isolated, and the offsets among which those
     /// are. After `None`, the next record wakes the driver.
     pub(crate) fn unfinished_claims(&self, log: LogId) -> Option<Vec<(Claim, Range<Offset>)>> {
-        let chains = self.executor.chains()?;
+        let executor = self.executor.extended()?;
         let partitions = self.assignment.partitions().into_iter().filter(|it| it.log == log);
         let claims = partitions.filter_map(|it| self.assignment.claim(it));
-        let claims: Vec<_> = claims.filter_map(|it| Some((it, chains.unfinished(it)?))).collect();
+        let claims: Vec<_> = claims.filter_map(|it| Some((it, executor.unfinished(it)?))).collect();
         (!claims.is_empty() || self.commits.due() != CommitDue::No).then_some(claims)
     }
 
     /// Isolates the groups that keep the claim's progress from passing `end`.
     pub(crate) fn isolate_below(&mut self, claim: Claim, end: Offset, now: Instant) {
-        self.with_isolation_rule(|chains, may| chains.isolate_below(claim, end, now, may));
+        if let Some((executor, may_isolate)) = self.isolation() {
+            executor.isolate_below(claim, end, now, may_isolate);
+        }
     }
 
     /// Fails `until_end` if records behind parked groups keep a partition from being read to its end.
@@ -154,7 +156,7 @@ impl State {
         };
         let Some(partition) = self.barriers.crowded_by_parked().find(is_cut_off) else { return };
         if !self.waits.is_idle(&*self.executor)
-            || self.executor.chains().is_some_and(Chains::awaits_backlog)
+            || self.executor.extended().is_some_and(|it| it.awaits_backlog())
             || self.dead_letters.writes() > 0
             || self.dead_letters.has_redrives()
             || self.awaits_barriers(|| true)

@@ -11,7 +11,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, Turn, Verdict};
+use crate::executor::{ExtendedExecutor, Turn, Verdict};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::Offset;
@@ -57,7 +57,10 @@ impl State {
     pub(crate) fn may_start(&self, turn: &Turn) -> bool {
         !self.admission.is_turn_paused(turn)
             && self.admission.postponed_until().is_none()
-            && !self.executor.chains().is_some_and(|chains| chains.is_turn_held_back(turn.id()))
+            && !self
+                .executor
+                .extended()
+                .is_some_and(|executor| executor.is_turn_held_back(turn.id()))
             && !self.assignment.is_cancelled(turn.claim())
     }
 
@@ -70,10 +73,10 @@ impl State {
             self.add_waiting(turn.scope(), turn.offset());
         } else {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
-            self.holds.remove_waiting(&turn.scope());
+            self.failed_groups.remove_waiting(&turn.scope());
         }
-        if let Some(chains) = self.executor.chains_mut().filter(|_| !turn.is_redriven()) {
-            chains.defer(turn.id());
+        if let Some(executor) = self.executor.extended_mut().filter(|_| !turn.is_redriven()) {
+            executor.defer(turn.id());
         }
         self.waits.keep(&turn, wait);
         let is_postponed = self.retries.is_postponed(&turn.scope());
@@ -92,7 +95,7 @@ impl State {
 
     pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
         self.end_keep(turn, now);
-        self.holds.remove_waiting(&turn.scope());
+        self.failed_groups.remove_waiting(&turn.scope());
         if turn.is_redriven() {
             self.end_redrive_turn(Ended::cancelled(turn.id(), now), now, effects);
         } else {
@@ -146,7 +149,7 @@ impl State {
         let succeeded = ended.end == TurnEnd::Done;
         // Other workers may use the permits that the success grants.
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
-        let tenants_wait = || self.executor.chains().is_some_and(Chains::is_any_tenant_down);
+        let tenants_wait = || self.executor.extended().is_some_and(|it| it.is_any_tenant_down());
         if self.admission.turn_ended(ended.id, succeeded, tenants_wait, now) {
             self.update_outage(now);
             effects.circuits_closed.push(None);

@@ -8,7 +8,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Outside, Step};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, GroupState, Turn, Verdict};
+use crate::executor::{ExtendedExecutor, GroupState, Turn, Verdict};
 use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, Offset, PartitionId, Progress};
@@ -51,7 +51,7 @@ impl State {
         while let Some(guard) = self.crash_guard.as_mut().filter(|guard| !guard.is_idle()) {
             let outside = Outside {
                 running: self.executor.load().open.saturating_sub(self.waits.kept_live()),
-                has_ready: self.executor.chains().is_some_and(Chains::has_ready)
+                has_ready: self.executor.extended().is_some_and(|it| it.has_ready())
                     || guard.awaits_suspects(),
             };
             let acquire = || self.suspect_lease.acquire(now, later(now, 2 * ISOLATION_MAX));
@@ -80,12 +80,18 @@ impl State {
     }
 
     /// Whether a group in this state waits for the search for a record that crashes the process.
-    pub(super) fn waits_for_crash_guard(&self, partition: PartitionId, state: GroupState) -> bool {
-        self.crash_guard.as_ref().is_some_and(|guard| match state {
+    pub(super) fn crash_guard_wait(
+        &self,
+        partition: PartitionId,
+        state: GroupState,
+    ) -> Option<Wait> {
+        let guard = self.crash_guard.as_ref()?;
+        let waits = match state {
             GroupState::Ready => guard.is_holding(),
             GroupState::Committing => guard.is_holding() || guard.marks_below(partition).is_some(),
             _ => false,
-        })
+        };
+        waits.then_some(Wait::CrashGuard)
     }
 
     /// Returns the turn if it may start now. The dead-letter log counts the crashes of a redrive.
@@ -115,8 +121,8 @@ impl State {
         match guard.offer((id, turn.claim(), turn.offset()), turn) {
             Offered::Start(turn) => return Some(turn),
             Offered::Kept => {
-                if let Some(chains) = self.executor.chains_mut() {
-                    chains.keep_tenant_turn(id);
+                if let Some(executor) = self.executor.extended_mut() {
+                    executor.keep_tenant_turn(id);
                 }
                 if let Some((turn, is_suspect)) = guard.kept().rfind(|(it, _)| it.id() == id) {
                     self.waits.keep(turn, if is_suspect { Wait::Suspect } else { Wait::CrashMark });
@@ -138,8 +144,8 @@ impl State {
         for turn in guard.cancel_waiting(partition) {
             self.end_keep(&turn, now);
             self.hidden.take(turn.id());
-            if let Some(chains) = self.executor.chains_mut() {
-                chains.tenant_turn_ended(turn.id(), false, now);
+            if let Some(executor) = self.executor.extended_mut() {
+                executor.tenant_turn_ended(turn.id(), false, now);
             }
             self.executor.complete(turn.id(), Verdict::again(now, false), now);
             self.dead_letters.note_turn_ended();

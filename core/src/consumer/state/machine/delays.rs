@@ -6,7 +6,7 @@ use super::{Now, State};
 use crate::consumer::attempt::Ended;
 use crate::consumer::state::delay::{Dated, Delay};
 use crate::consumer::state::effects::Effects;
-use crate::executor::{ClaimOverview, Explain, GroupState, Scope, Turn, Verdict};
+use crate::executor::{ClaimOverview, Explain, ExtendedExecutor, GroupState, Scope, Turn, Verdict};
 use crate::log::Chunk;
 use crate::runtime::later;
 use crate::types::{Claim, LogId, Offset, Partition, PartitionId, Stored, Timestamp};
@@ -94,7 +94,7 @@ impl State {
 
     /// Whether even the oldest record that the executor has of the claim waits for the delay.
     pub(super) fn is_nothing_due(&self, claim: Claim, now: Instant) -> bool {
-        let overview = self.executor.chains().and_then(|chains| chains.claim_overview(claim));
+        let overview = self.executor.extended().and_then(|executor| executor.claim_overview(claim));
         let oldest = overview.and_then(|it| it.oldest_offset.zip(it.oldest));
         oldest.is_some_and(|(at, time)| self.due_in(claim.partition, at, time, now).is_some())
     }
@@ -102,7 +102,7 @@ impl State {
     /// When the head of a group is due, if [`pass_delay`](Self::pass_delay) has returned its turn.
     pub(super) fn delayed_until(&self, scope: &Scope, explain: &Explain) -> Option<Instant> {
         let delay = self.delay.as_ref().filter(|_| explain.attempts == 0)?;
-        let (time, now) = (self.executor.chains()?.head_time(scope)?, delay.read_at());
+        let (time, now) = (self.executor.extended()?.head_time(scope)?, delay.read_at());
         Some(later(now, self.due_in(scope.partition, explain.head, time, now)?))
     }
 

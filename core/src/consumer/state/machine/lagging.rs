@@ -7,7 +7,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, Explain, LagEvent, PartitionExplain, Scope};
+use crate::executor::{Explain, ExtendedExecutor, LagEvent, PartitionExplain, Scope};
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
 
@@ -15,10 +15,9 @@ impl State {
     /// A worker has room and no turn is ready. Returns true if an isolation has changed that.
     #[inline]
     pub(super) fn check_lag(&mut self, now: Instant, effects: &mut Effects) -> bool {
-        let check = |chains: &mut Chains, may_isolate: &dyn Fn(&Scope) -> bool| {
-            (chains.check_lag(now, may_isolate), chains.has_ready())
-        };
-        let Some((again_at, has_ready)) = self.with_isolation_rule(check) else { return false };
+        let Some((executor, may_isolate)) = self.isolation() else { return false };
+        let again_at = executor.check_lag(now, may_isolate);
+        let has_ready = executor.has_ready();
         if let Some(at) = again_at {
             self.wake_workers_at(at, effects);
         }
@@ -28,33 +27,34 @@ impl State {
     /// Reads past long groups while they keep the workers busy.
     #[inline]
     pub(super) fn check_backlogs(&mut self) {
-        if self.executor.chains().is_some_and(Chains::is_backlog_check_due) {
-            self.with_isolation_rule(|chains, may_isolate| chains.check_backlogs(may_isolate));
+        if self.executor.extended().is_some_and(|it| it.is_backlog_check_due())
+            && let Some((executor, may_isolate)) = self.isolation()
+        {
+            executor.check_backlogs(may_isolate);
         }
     }
 
-    /// Calls `check` with a test for the groups that may be isolated.
+    /// The executor if it can isolate groups, and a test for the groups that may be isolated.
     #[inline]
-    pub(super) fn with_isolation_rule<T>(
+    pub(super) fn isolation(
         &mut self,
-        check: impl FnOnce(&mut Chains, &dyn Fn(&Scope) -> bool) -> T,
-    ) -> Option<T> {
+    ) -> Option<(&mut impl ExtendedExecutor, impl Fn(&Scope) -> bool)> {
+        let Self { executor, waits, admission, config, failed_groups, .. } = self;
         let may_isolate = |scope: &Scope| {
-            let rules =
-                || self.waits.of(scope).chain(self.admission.waits_of(scope)).map(Wait::rules);
-            let is_parked_instead = self.config.overflow_log().is_some()
-                && self.holds.is_waiting(scope)
+            let rules = || waits.of(scope).chain(admission.waits_of(scope)).map(Wait::rules);
+            let is_parked_instead = config.overflow_log().is_some()
+                && failed_groups.is_waiting(scope)
                 && rules().all(|it| it.may_park);
             !is_parked_instead && rules().all(|it| it.may_isolate)
         };
-        Some(check(self.executor.chains_mut()?, &may_isolate))
+        Some((executor.extended_mut()?, may_isolate))
     }
 
     #[inline]
     pub(super) fn report_lag(&mut self, effects: &mut Effects) {
-        let Some(chains) = self.executor.chains_mut() else { return };
-        effects.wake_driver |= chains.take_backlog_wanted();
-        for event in chains.take_lag_events().into_iter().flatten() {
+        let Some(executor) = self.executor.extended_mut() else { return };
+        effects.wake_driver |= executor.take_backlog_wanted();
+        for event in executor.take_lag_events().into_iter().flatten() {
             let warning = self.count_lag_event(event);
             effects.warnings.push(warning);
             self.commits.mark_dirty();
@@ -72,7 +72,7 @@ impl State {
             LagEvent::Isolated { scope, offset, records, service_time } => {
                 self.summary.isolations += 1;
                 self.barriers.set_crowded(scope.partition, false);
-                self.holds.recount_later(&scope);
+                self.failed_groups.recount_later(&scope);
                 let Scope { partition, key: group } = scope;
                 Warning::GroupIsolated { partition, group, offset, records, service_time }
             }
@@ -83,7 +83,7 @@ impl State {
             LagEvent::TenantIsolated { partition, tenant, offset, records } => {
                 self.summary.isolations += 1;
                 self.barriers.set_crowded(partition, false);
-                self.holds.recount_all_later(partition);
+                self.failed_groups.recount_all_later(partition);
                 Warning::TenantIsolated { partition, tenant, offset, records }
             }
             LagEvent::TenantRejoined { partition, tenant } => {
@@ -104,7 +104,7 @@ impl State {
         log: LogId,
         now: Instant,
     ) -> Option<Vec<(Claim, Offset, Budget)>> {
-        self.executor.chains_mut()?.backlog_reads(log, now)
+        self.executor.extended_mut()?.backlog_reads(log, now)
     }
 
     /// Gives the isolated groups of a claim the records that were read from offset `from`.
@@ -116,19 +116,21 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) {
-        let chains = self.executor.chains_mut().filter(|_| self.assignment.owns(claim));
-        let Some(chains) = chains else { return };
+        if !self.assignment.owns(claim) {
+            return;
+        }
+        let Some(executor) = self.executor.extended_mut() else { return };
         observe(&self.config, claim, |events| events.admitted(&chunk));
-        self.holds.admitted(claim.partition, &chunk);
-        chains.admit_backlog(claim, from, chunk, now);
+        self.failed_groups.admitted(claim.partition, &chunk);
+        executor.admit_backlog(claim, from, chunk, now);
         effects.wake_driver |= self.commits.mark_dirty();
         effects.wake_workers = true;
     }
 
     /// Moves the cursors up to `earliest`, below which every record is finished.
     pub(crate) fn pass_finished_backlog(&mut self, claim: Claim, earliest: Offset) {
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.skip_backlog(claim, earliest, earliest);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.skip_backlog(claim, earliest, earliest);
         }
     }
 
@@ -140,7 +142,7 @@ impl State {
         effects: &mut Effects,
     ) {
         let skipped =
-            self.executor.chains_mut().and_then(|it| it.skip_backlog(claim, earliest, to));
+            self.executor.extended_mut().and_then(|it| it.skip_backlog(claim, earliest, to));
         let Some((from, to)) = skipped else { return };
         observe(&self.config, claim, |events| events.moved(to));
         effects.warnings.push(Warning::Skipped { partition: claim.partition, from, to });
@@ -150,29 +152,29 @@ impl State {
     /// Whether groups that cannot be isolated keep the partition, or a tenant's part of it, from being read. In a pause
     /// or an outage, all do.
     pub(super) fn is_blocked(&self, partition: PartitionId, now: Instant) -> bool {
-        let claim = self.assignment.claim(partition).zip(self.executor.chains());
+        let claim = self.assignment.claim(partition).zip(self.executor.extended());
         self.admission.waits_of(&Scope { partition, key: None }).next().is_none()
             && self.admission.postponed_until().is_none_or(|until| until <= now)
-            && claim.is_some_and(|(claim, chains)| {
-                chains.is_blocked(claim, now)
-                    || chains.has_blocked_tenant(claim, now) && !self.is_nothing_due(claim, now)
+            && claim.is_some_and(|(claim, executor)| {
+                executor.is_blocked(claim, now)
+                    || executor.has_blocked_tenant(claim, now) && !self.is_nothing_due(claim, now)
             })
     }
 
     /// The claims of a log that have isolated groups.
     pub(crate) fn isolating_claims(&self, log: LogId) -> Vec<Claim> {
-        let claims = self.executor.chains().into_iter().flat_map(|it| it.isolating_claims());
-        claims.filter(|claim| claim.partition.log == log).collect()
+        let Some(executor) = self.executor.extended() else { return Vec::new() };
+        executor.isolating_claims().filter(|claim| claim.partition.log == log).collect()
     }
 
     /// The isolated group of a claim whose backlog retention would reach first.
     pub(crate) fn oldest_isolated(&self, claim: Claim) -> Option<(Scope, Explain)> {
-        self.executor.chains()?.oldest_isolated(claim)
+        self.executor.extended()?.oldest_isolated(claim)
     }
 
     pub(crate) fn explain_partition(&self, partition: PartitionId) -> Option<PartitionExplain> {
         let mut explain =
-            self.executor.chains()?.explain_claim(self.assignment.claim(partition)?)?;
+            self.executor.extended()?.explain_claim(self.assignment.claim(partition)?)?;
         for (scope, group) in explain.cause.iter_mut().chain(&mut explain.isolated) {
             *group = self.refine(scope, group.clone());
         }

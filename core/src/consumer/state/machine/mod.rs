@@ -47,8 +47,8 @@ use super::dead_letter::DeadLetterState;
 use super::delay::Delay;
 use super::effects::Effects;
 use super::executor::Executor;
+use super::failed_groups::FailedGroups;
 use super::hidden::Hidden;
-use super::holds::Holds;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
 use super::outputs::Outputs;
@@ -81,7 +81,7 @@ pub(crate) struct State {
     commits: CommitSchedule,
     claimed: ClaimedProgress,
     waits: Waits,
-    holds: Holds,
+    failed_groups: FailedGroups,
     hidden: Hidden,
     delay: Option<Delay>,
     barriers: Barriers,
@@ -156,7 +156,7 @@ impl State {
             commits: CommitSchedule::default(),
             claimed: ClaimedProgress::default(),
             waits: Waits::default(),
-            holds: Holds::default(),
+            failed_groups: FailedGroups::default(),
             hidden: Hidden::default(),
             delay: None,
             barriers: Barriers::default(),

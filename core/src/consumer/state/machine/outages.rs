@@ -6,7 +6,7 @@ use super::State;
 use crate::consumer::attempt::Running;
 use crate::consumer::observe::observe;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{Fate, Turn, Verdict};
+use crate::executor::{ExtendedExecutor, Fate, Turn, Verdict};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::GroupKey;
@@ -24,7 +24,7 @@ impl State {
         let kept = if self.admission.give_up(read, now) {
             Some(self.admission.take_deferred())
         } else {
-            self.executor.chains_mut().and_then(|it| it.give_up_tenant(running.id, read, now))
+            self.executor.extended_mut().and_then(|it| it.give_up_tenant(running.id, read, now))
         };
         let Some(kept) = kept else { return false };
         for turn in kept {
@@ -55,7 +55,8 @@ impl State {
         if !may_give_up || turn.is_redriven() || self.admission.is_turn_paused(&turn) {
             return Some(turn);
         }
-        let of_tenant = self.executor.chains_mut().and_then(|chains| chains.tenant_fate(&turn));
+        let of_tenant =
+            self.executor.extended_mut().and_then(|executor| executor.tenant_fate(&turn));
         match of_tenant.or_else(|| self.admission.fate(&turn, now)) {
             None => return Some(turn),
             Some(Fate::Policy(error)) => self.fail_untried(turn, &error, now, effects),
@@ -69,14 +70,14 @@ impl State {
     /// An operator has let a group run again, or all.
     pub(super) fn restart_outages(&mut self, group: Option<&GroupKey>) {
         self.admission.restart_outage();
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.restart_outages(group);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.restart_outages(group);
         }
     }
 
     fn fail_untried(&mut self, turn: Turn, error: &str, now: Instant, effects: &mut Effects) {
         self.retries.turn_taken(&turn);
-        self.holds.turn_taken(&turn);
+        self.failed_groups.turn_taken(&turn);
         self.waits.turn_taken(&turn);
         let turn = self.hide_records(turn).into_head();
         let running = Running { attempt: turn.attempt() - 1, ..Running::of(&turn) };

@@ -12,7 +12,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::state::assignment::Intent;
 use crate::consumer::state::effects::{Effects, HookCall};
 use crate::consumer::state::key_history::KeyHistory;
-use crate::executor::Revoke;
+use crate::executor::{ExtendedExecutor, Revoke};
 use crate::log::Chunk;
 use crate::membership::{DrainState, Drained, Seat};
 use crate::observe::Asked;
@@ -93,8 +93,8 @@ impl State {
         let progress = self.guard_claim(claim, progress, end, now, effects)?;
         observe(&self.config, claim, |events| events.owned(asked));
         self.executor.assign(claim, &progress, now);
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.keep_skipped(claim, skipped);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.keep_skipped(claim, skipped);
         }
         let options = &self.config.options;
         let needs_keys = options.checks_keys() && options.isolated_groups_max > 0;
@@ -134,9 +134,9 @@ impl State {
             return;
         }
         observe(&self.config, claim, |events| events.admitted(&chunk));
-        self.holds.admitted(claim.partition, &chunk);
+        self.failed_groups.admitted(claim.partition, &chunk);
         let edges =
-            || self.executor.chains().map(|it| it.progress_edges(claim)).unwrap_or_default();
+            || self.executor.extended().map(|it| it.progress_edges(claim)).unwrap_or_default();
         self.claimed.admitted(claim.partition, &chunk, edges);
         self.executor.admit(claim, chunk, now);
         // A chunk without records still moves the position.
@@ -271,7 +271,7 @@ impl State {
         self.end_reservations(&elsewhere, effects);
         held.extend(self.dead_letters.release(partition));
         self.waits.release(&mut *self.executor, partition, held);
-        self.holds.release(partition);
+        self.failed_groups.release(partition);
         self.barriers.release(partition);
         self.delay.iter_mut().for_each(|delay| delay.release(partition));
         self.claimed.release(partition);

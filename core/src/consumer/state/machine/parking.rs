@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use super::State;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::holds::{Check, Pressure, Usage};
+use crate::consumer::state::failed_groups::{Check, Pressure, Usage};
 use crate::consumer::state::waits::Wait;
-use crate::executor::{GroupState, Hold, Scope};
+use crate::executor::{ExtendedExecutor, GroupState, Hold, Scope};
 use crate::runtime::later;
 use crate::types::{Budget, Claim, PartitionId};
 
@@ -20,7 +20,7 @@ impl State {
         if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_park) {
             return;
         }
-        match self.holds.poll_check(now) {
+        match self.failed_groups.poll_check(now) {
             Check::No => {}
             Check::At(at) => self.wake_workers_at(at, effects),
             Check::Now(partitions) => {
@@ -33,7 +33,7 @@ impl State {
     fn relieve(&mut self, partition: PartitionId, now: Instant, effects: &mut Effects) {
         let Some(claim) = self.assignment.claim(partition) else { return };
         let capacity = self.capacity(claim);
-        self.holds.recount(partition, |scope| {
+        self.failed_groups.recount(partition, |scope| {
             let explain = self.executor.explain(scope)?;
             if explain.state == GroupState::Held(Hold::Parked) {
                 // It may have been parked during a turn that then failed.
@@ -45,26 +45,26 @@ impl State {
         });
         let report_full = self.config.options.progress_bytes_max.is_none();
         let usage = Usage { capacity, progress_full: self.executor.is_full(claim), report_full };
-        let pressure = self.holds.pressure(partition, usage, &mut effects.warnings);
+        let pressure = self.failed_groups.pressure(partition, usage, &mut effects.warnings);
         let Some(log) = self.config.overflow_log() else { return };
-        let chains = self.executor.chains();
+        let executor = self.executor.extended();
         // Such groups are not isolated, so they must be parked also if they fill the partition together with others.
-        let is_crowded = pressure.is_none() && chains.is_some_and(|it| it.is_crowded(claim));
+        let is_crowded = pressure.is_none() && executor.is_some_and(|it| it.is_crowded(claim));
         let Some(pressure) = pressure.or_else(|| is_crowded.then_some(Pressure::Records(u64::MAX)))
         else {
             return;
         };
         let has_failed = |scope: &Scope| self.waits.has(scope, Wait::Failed);
         let mut groups =
-            self.holds.choose_to_park(partition, pressure, &*self.executor, has_failed);
+            self.failed_groups.choose_to_park(partition, pressure, &*self.executor, has_failed);
         groups.retain(|(scope, _)| {
             self.waits.of(scope).chain(self.admission.waits_of(scope)).all(|it| it.rules().may_park)
-                && !chains.is_some_and(|it| it.is_tenant_stopped(scope))
+                && !executor.is_some_and(|it| it.is_tenant_stopped(scope))
         });
-        if let Some(chains) = chains.filter(|_| is_crowded && !groups.is_empty()) {
-            chains.retain_obstacles(claim, chains.is_blocked(claim, now), &mut groups);
+        if let Some(executor) = executor.filter(|_| is_crowded && !groups.is_empty()) {
+            executor.retain_obstacles(claim, executor.is_blocked(claim, now), &mut groups);
             // No change announces that isolation has failed to make room.
-            self.holds.note_change();
+            self.failed_groups.note_change();
             self.wake_workers_at(later(now, CROWDED_CHECK_EVERY), effects);
         }
         if let (Pressure::Progress, Some(&(_, oldest))) = (pressure, groups.first())
@@ -74,7 +74,7 @@ impl State {
             return;
         }
         for (scope, offset) in groups {
-            self.holds.parked(&scope);
+            self.failed_groups.parked(&scope);
             self.waits.remove(&scope, Wait::Failed);
             self.dead_letters.park(scope.clone(), log, &*self.executor);
             self.update_holds(std::slice::from_ref(&scope));
@@ -100,7 +100,7 @@ impl State {
         let fit = |budget: Budget| budget.records.min(budget.bytes / bytes_each);
         let share = fit(self.config.options.budget) / self.assignment.len() as u64;
         // Isolated groups and other partitions may have left it less.
-        let ceiling = self.executor.chains().and_then(|chains| chains.ceiling(claim));
+        let ceiling = self.executor.extended().and_then(|executor| executor.ceiling(claim));
         ceiling.map_or(share, |ceiling| share.min(fit(ceiling))).max(1)
     }
 }

@@ -31,7 +31,7 @@ impl State {
         if turn.is_redriven() {
             self.end_redrive_turn(Ended::done(turn.id(), count), now, effects);
         } else {
-            self.holds.turn_taken(&turn);
+            self.failed_groups.turn_taken(&turn);
             self.complete(turn.id(), Verdict::done(count as u32), now, effects);
         }
         None

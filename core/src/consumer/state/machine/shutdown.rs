@@ -8,7 +8,7 @@ use crate::Error;
 use crate::consumer::report::Summary;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::lifecycle::StopReason;
-use crate::executor::Chains;
+use crate::executor::ExtendedExecutor;
 use crate::membership::Seat;
 use crate::types::{Offset, PartitionId};
 
@@ -30,7 +30,7 @@ impl State {
             return;
         }
         // A ready turn means that the executor is not idle.
-        let has_ready = self.executor.chains().is_some_and(Chains::has_ready);
+        let has_ready = self.executor.extended().is_some_and(|it| it.has_ready());
         if !(has_ready && !self.lifecycle.is_at_end() && self.assignment.is_known_unfinished()) {
             self.update_end(effects);
         }
@@ -39,7 +39,7 @@ impl State {
     fn update_end(&mut self, effects: &mut Effects) {
         let is_idle = || {
             self.waits.is_idle(&*self.executor)
-                && !self.executor.chains().is_some_and(Chains::awaits_backlog)
+                && !self.executor.extended().is_some_and(|it| it.awaits_backlog())
         };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.
         let at_end = self.assignment.is_at_end(is_idle)

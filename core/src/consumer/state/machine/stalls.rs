@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::report::GroupCondition;
-use crate::executor::{Chains, GroupState, Stall};
+use crate::executor::{ExtendedExecutor, GroupState, Stall};
 use crate::runtime::later;
 use crate::types::PartitionId;
 
@@ -14,7 +14,7 @@ impl State {
     /// Whether some turn waits for nothing but the consumer.
     #[inline]
     pub(super) fn has_startable_turns(&self) -> bool {
-        self.executor.chains().is_some_and(Chains::has_ready)
+        self.executor.extended().is_some_and(|it| it.has_ready())
             || self.crash_guard.as_ref().is_some_and(|guard| guard.kept().next().is_some())
     }
 

@@ -12,7 +12,7 @@ use crate::consumer::state::crash_guard::CrashGuard;
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, ClaimOverview, Explain, GroupState, Order, Scope};
+use crate::executor::{ClaimOverview, Explain, ExtendedExecutor, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -77,8 +77,11 @@ impl State {
 
     /// The status without the ends of the partitions. `hottest` has the groups with the highest rates.
     pub(crate) fn status(&mut self, hottest: Vec<(Scope, f64)>, now: Now) -> Status {
-        let overview =
-            self.executor.chains().map(|chains| chains.overview(TOP_GROUPS)).unwrap_or_default();
+        let overview = self
+            .executor
+            .extended()
+            .map(|executor| executor.overview(TOP_GROUPS))
+            .unwrap_or_default();
         let owned = self.assignment.partitions();
         let partitions: Vec<_> =
             owned.iter().filter_map(|it| self.partition_status(*it, now)).collect();
@@ -96,7 +99,7 @@ impl State {
             at_barrier: self.waits.count(Wait::Barrier),
             parked: owned.iter().map(|partition| self.dead_letters.counts(*partition).1).sum(),
             isolated: partitions.iter().map(|partition| partition.isolated).sum(),
-            near_retry_limit: self.holds.near_retry_limit(),
+            near_retry_limit: self.failed_groups.near_retry_limit(),
         };
         let usage = Usage {
             turns: self.open_turns(),
@@ -108,10 +111,10 @@ impl State {
             dead_letter_index_bytes: self.dead_letters.index_bytes(),
         };
         let health = self.health(now.0);
-        let chains = self.executor.chains();
+        let executor = self.executor.extended();
         let (tenants, tenant_counts) =
-            chains.map(|it| it.tenant_overview(TOP_GROUPS, now.0)).unwrap_or_default();
-        let paused_tenants = chains.into_iter().flat_map(Chains::paused_tenants);
+            executor.map(|it| it.tenant_overview(TOP_GROUPS, now.0)).unwrap_or_default();
+        let paused_tenants = executor.into_iter().flat_map(|it| it.paused_tenants());
         let describe = |scopes: Vec<Scope>| {
             scopes.iter().map(|scope| self.group_status(scope, now)).collect::<Vec<_>>()
         };
@@ -165,7 +168,7 @@ impl State {
         (now, wall): Now,
     ) -> Option<PartitionStatus> {
         let claim = self.assignment.claim(partition)?;
-        let overview = self.executor.chains().and_then(|it| it.claim_overview(claim));
+        let overview = self.executor.extended().and_then(|it| it.claim_overview(claim));
         let (committed, committed_at) = self.assignment.last_commit(partition)?;
         let unfinished = self.executor.held(claim).map_or(0, |held| held.records);
         let overview = overview.unwrap_or_else(|| ClaimOverview {
@@ -173,9 +176,9 @@ impl State {
             ..ClaimOverview::default()
         });
         let (oldest_offset, oldest_age) = self.oldest(partition, &overview, wall);
-        let chains = self.executor.chains();
+        let executor = self.executor.extended();
         let oldest_offset = oldest_offset.and_then(|oldest| {
-            chains.map_or(Some(oldest), |it| it.oldest_not_stopped(claim, oldest))
+            executor.map_or(Some(oldest), |it| it.oldest_not_stopped(claim, oldest))
         });
         Some(PartitionStatus {
             log: self.config.name_of(partition),
@@ -216,7 +219,7 @@ impl State {
             if let GroupState::AtBarrier(barrier) = explain.state {
                 status.barrier = Some(barrier);
             }
-            let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
+            let time = self.executor.extended().and_then(|executor| executor.head_time(scope));
             status.state = explain.state.into();
             status.due_in = match explain.state {
                 GroupState::Postponed { until } => Some(until.saturating_duration_since(now)),
@@ -228,7 +231,7 @@ impl State {
                 age: time.map(|time| wall.since(time)),
                 record: None,
             });
-            let error = self.holds.last_error(scope, explain.head);
+            let error = self.failed_groups.last_error(scope, explain.head);
             status.last_error =
                 error.or_else(|| self.retries.postponed_for(scope)).map(str::to_owned);
             (status.attempts, status.records) = (explain.attempts, explain.records as u64);
@@ -253,7 +256,8 @@ impl State {
     pub(crate) fn scopes_of(&self, key: &GroupKey, routed: &[PartitionId]) -> Vec<Scope> {
         let scope = |partition: &PartitionId| Scope::new(*partition, key.clone());
         let owned = self.assignment.partitions();
-        let failed = owned.iter().filter(|partition| self.holds.is_waiting(&scope(partition)));
+        let failed =
+            owned.iter().filter(|partition| self.failed_groups.is_waiting(&scope(partition)));
         // Under an order per partition, every partition would answer for every key.
         let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
         let mut scopes = Vec::new();

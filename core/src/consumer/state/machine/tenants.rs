@@ -8,7 +8,9 @@ use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::Blame;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Chains, CircuitFailure, Portion, Scope, TenantLimits, TenantStatus, Turn};
+use crate::executor::{
+    CircuitFailure, ExtendedExecutor, Portion, Scope, TenantLimits, TenantStatus, Turn,
+};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::{GroupCursor, GroupKey, Offset, Progress};
@@ -22,14 +24,15 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> bool {
-        let changed =
-            self.executor.chains_mut().is_some_and(|it| it.set_tenant_paused(tenant, paused, now));
+        let changed = self
+            .executor
+            .extended_mut()
+            .is_some_and(|it| it.set_tenant_paused(tenant, paused, now));
         if changed && paused {
             // Turns that wait for their crash marks have left the executor already.
-            self.assignment
-                .partitions()
-                .into_iter()
-                .for_each(|it| self.cancel_guarded_turns(it, now));
+            for partition in self.assignment.partitions() {
+                self.cancel_guarded_turns(partition, now);
+            }
         }
         effects.wake_workers |= changed;
         changed
@@ -42,12 +45,14 @@ impl State {
         limits: TenantLimits,
         effects: &mut Effects,
     ) {
-        self.executor.chains_mut().into_iter().for_each(|it| it.set_tenant_limits(tenant, limits));
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.set_tenant_limits(tenant, limits);
+        }
         effects.wake_workers = true;
     }
 
     pub(crate) fn tenant_status(&self, tenant: &GroupKey, now: Instant) -> Option<TenantStatus> {
-        self.executor.chains()?.tenant_status(tenant, now)
+        self.executor.extended()?.tenant_status(tenant, now)
     }
 
     /// The source logs have this many partitions.
@@ -61,8 +66,8 @@ impl State {
     /// A partition counts until it is released, which is before its next owner counts it.
     pub(super) fn update_portion(&mut self, now: Instant) {
         let portion = Portion { owned: self.assignment.len() as u64, total: self.partitions_total };
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.set_portion(portion, now);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.set_portion(portion, now);
         }
     }
 
@@ -72,7 +77,10 @@ impl State {
         let waits = turn.is_redriven()
             && self.config.options.tenant.is_some()
             && !self.dead_letters.withdraw(turn)
-            && self.executor.chains_mut().is_some_and(|chains| chains.keep_redrive(turn, now));
+            && self
+                .executor
+                .extended_mut()
+                .is_some_and(|executor| executor.keep_redrive(turn, now));
         if waits {
             self.waits.keep(turn, Wait::Tenant);
         }
@@ -86,15 +94,20 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> bool {
-        let turn = self.executor.chains_mut().and_then(|chains| chains.take_redrive(all, now));
-        turn.inspect(|turn| self.return_turn(turn, now, effects)).is_some()
+        let turn =
+            self.executor.extended_mut().and_then(|executor| executor.take_redrive(all, now));
+        let Some(turn) = turn else { return false };
+        self.return_turn(&turn, now, effects);
+        true
     }
 
     #[inline(never)]
     pub(super) fn end_tenant_turn(&mut self, ended: &Ended, now: Instant, effects: &mut Effects) {
-        let Some(chains) = self.executor.chains_mut() else { return };
-        let closed = chains.tenant_turn_ended(ended.id, ended.end == TurnEnd::Done, now);
-        effects.circuits_closed.extend(closed.map(Some));
+        let Some(executor) = self.executor.extended_mut() else { return };
+        if let Some(closed) = executor.tenant_turn_ended(ended.id, ended.end == TurnEnd::Done, now)
+        {
+            effects.circuits_closed.push(Some(closed));
+        }
     }
 
     /// The tenant of a turn that has failed, and what the failure means to its circuit breaker.
@@ -106,7 +119,7 @@ impl State {
         now: Instant,
     ) -> (Option<GroupKey>, Blame) {
         let is_last = self.is_last_attempt(running, offset, now);
-        let Some(chains) = self.executor.chains_mut() else { return (None, Blame::Record) };
+        let Some(executor) = self.executor.extended_mut() else { return (None, Blame::Record) };
         // Records without a key are counted one by one.
         let group = running
             .group
@@ -115,12 +128,17 @@ impl State {
         let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
         let (is_unavailable, is_common) = (failure.is_unavailable(), self.admission.do_many_fail());
         let failure = CircuitFailure { evidence, is_unavailable, is_common, is_last, error };
-        match chains.tenant_turn_failed(running.id, failure, now) {
-            None => (None, Blame::Record),
-            Some((tenant, true, true)) => (Some(tenant), Blame::Outage),
-            Some((tenant, false, true)) => (Some(tenant), Blame::NewOutage),
-            Some((tenant, _, false)) => (Some(tenant), Blame::Record),
-        }
+        let Some(failed) = executor.tenant_turn_failed(running.id, failure, now) else {
+            return (None, Blame::Record);
+        };
+        let blame = if !failed.is_open {
+            Blame::Record
+        } else if failed.was_open {
+            Blame::Outage
+        } else {
+            Blame::NewOutage
+        };
+        (Some(failed.tenant), blame)
     }
 
     /// Whether the record at `offset` would reach the policy if its failure counted.
@@ -133,14 +151,14 @@ impl State {
 
     /// Tells the tenants whether the consumer's circuit breaker is open.
     pub(super) fn update_outage(&mut self, now: Instant) {
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.set_outage(self.admission.is_circuit_open(), now);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.set_outage(self.admission.is_circuit_open(), now);
         }
     }
 
     /// Stops the consumer if the tenant function has panicked.
     pub(super) fn check_tenant_function(&mut self, effects: &mut Effects) {
-        let panic = self.executor.chains().and_then(Chains::tenant_panic);
+        let panic = self.executor.extended().and_then(|it| it.tenant_panic());
         if let Some((key, message)) =
             panic.filter(|_| self.lifecycle.error().is_none() && !self.lifecycle.is_closed())
         {
@@ -155,13 +173,14 @@ impl State {
     /// The records of a group that this member has not read yet are those that this does not cover.
     pub(crate) fn unread(&self, scope: &Scope) -> Option<Progress> {
         let position = self.assignment.admitted(scope.partition)?;
-        let of_tenant = self.executor.chains().and_then(|chains| chains.tenant_progress(scope));
+        let of_tenant =
+            self.executor.extended().and_then(|executor| executor.tenant_progress(scope));
         Some(of_tenant.unwrap_or_else(|| Progress::at(position)))
     }
 
     /// The group that keeps such records from being read.
     pub(crate) fn read_waits_for(&self, scope: &Scope) -> Option<Scope> {
-        let of_tenant = self.executor.chains()?.oldest_of_tenant(scope);
+        let of_tenant = self.executor.extended()?.oldest_of_tenant(scope);
         of_tenant.or_else(|| Some(self.explain_partition(scope.partition)?.cause?.0))
     }
 }

@@ -9,7 +9,7 @@ use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::retries::Retries;
-use crate::executor::{Completed, Next, Scope, Turn, TurnId, Verdict};
+use crate::executor::{Completed, ExtendedExecutor, Next, Scope, Turn, TurnId, Verdict};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::runtime::later;
@@ -74,16 +74,16 @@ impl State {
         effects: &mut Effects,
     ) -> bool {
         let has_tenants = self.config.options.tenant.is_some();
-        if let Some(chains) = self.executor.chains_mut().filter(|_| has_tenants) {
-            chains.set_concurrency(self.admission.concurrency());
+        if has_tenants && let Some(executor) = self.executor.extended_mut() {
+            executor.set_concurrency(self.admission.concurrency());
         }
         while started.len() < room {
             match self.crash_guard_step(now, effects) {
                 Step::Take(_) => {}
                 Step::Start(turn) => {
                     self.end_keep(&turn, now);
-                    if let Some(chains) = self.executor.chains_mut() {
-                        chains.release_tenant_turn(turn.id(), now);
+                    if let Some(executor) = self.executor.extended_mut() {
+                        executor.release_tenant_turn(turn.id(), now);
                     }
                     if !self.push_started(turn, started, now, effects) {
                         return true;
@@ -100,21 +100,13 @@ impl State {
                 self.return_redrive(false, now, effects);
             }
             match self.next(now) {
-                // Each step below moves the turn, which costs more than its check.
+                // Each step of `check_turn` moves the turn, which costs more than its check.
                 Next::Run(turn) if self.starts_unchecked(&turn) => {
                     self.note_start(&turn, now);
                     started.push(turn);
                 }
                 Next::Run(turn) => {
-                    if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
-                        && let Some(turn) = self.pass_barriers(turn, false, now, effects)
-                        && let Some(turn) = self.finish_filtered(turn, now, effects)
-                        && let Some(turn) = self.pass_delay(turn, now, effects)
-                        && let Some(turn) = self.pass_outage(turn, now, effects)
-                        && let Some(turn) = self.screen(turn)
-                        && !self.waits_for_tenant(&turn, now)
-                        && let turn = self.hide_records(turn)
-                        && let Some(turn) = self.start(turn, now, effects)
+                    if let Some(turn) = self.check_turn(turn, now, effects)
                         && !self.push_started(turn, started, now, effects)
                     {
                         return true;
@@ -134,7 +126,7 @@ impl State {
                     let Some(turn) = self.filter_diverted(turn, now, effects) else { continue };
                     self.retries.forget((turn.claim(), turn.offset()));
                     self.retries.turn_taken(&turn);
-                    self.holds.turn_taken(&turn);
+                    self.failed_groups.turn_taken(&turn);
                     self.waits.turn_taken(&turn);
                     self.divert(turn, now, effects);
                 }
@@ -163,11 +155,36 @@ impl State {
             && !self.config.checks_turns
     }
 
+    /// Returns the part of the turn that starts now. A step that returns none has ended the turn, or keeps it.
+    #[inline]
+    fn check_turn(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        // Order comes first, because later steps can finish records without running them.
+        if turn.is_redriven() && self.waits_for_group(&turn, now, effects) {
+            return None;
+        }
+        let turn = self.pass_barriers(turn, false, now, effects)?;
+        // A filtered record runs no handler, so none of the waits below applies to it.
+        let turn = self.finish_filtered(turn, now, effects)?;
+        // A record that is not due must not be given up in an outage, or become a probe.
+        let turn = self.pass_delay(turn, now, effects)?;
+        // An open circuit breaker would defer the turn before it could be given up.
+        let turn = self.pass_outage(turn, now, effects)?;
+        let turn = self.screen(turn)?;
+        // A redrive that is paused or deferred must not wait in its tenant's queue.
+        if self.waits_for_tenant(&turn, now) {
+            return None;
+        }
+        // The steps above can shorten the turn, which changes its newest record.
+        let turn = self.hide_records(turn);
+        // The crash guard is last, so that it marks only records that are about to run.
+        self.start(turn, now, effects)
+    }
+
     /// Returns the turn unless the crash guard keeps it.
     fn start(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
         self.note_start(&turn, now);
-        if let Some(chains) = self.executor.chains_mut() {
-            chains.tenant_turn_started(&turn, now);
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.tenant_turn_started(&turn, now);
         }
         self.guard_turn(turn, now, effects)
     }
@@ -178,7 +195,7 @@ impl State {
             self.retries.started(turn.id(), (turn.claim(), turn.offset()));
         }
         self.retries.turn_taken(turn);
-        self.holds.turn_taken(turn);
+        self.failed_groups.turn_taken(turn);
         self.waits.turn_taken(turn);
         self.admission.turn_started(turn, now);
     }
@@ -269,7 +286,7 @@ impl State {
     fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
         self.dead_letters.note_turn_ended();
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
-        self.holds.note_change();
+        self.failed_groups.note_change();
         if completed.progressed {
             effects.wake_driver |= self.commits.mark_dirty();
         }
@@ -345,7 +362,9 @@ impl State {
             // An entry for a released claim would never be removed.
             return Retries::default().failed(attempt, limit, now);
         }
-        if let Some(at) = self.executor.chains().and_then(|chains| chains.tenant_resumed_at(turn)) {
+        if let Some(at) =
+            self.executor.extended().and_then(|executor| executor.tenant_resumed_at(turn))
+        {
             self.retries.restart_one(attempt.record, at);
         }
         self.retries.failed(attempt, limit, now)
@@ -363,10 +382,10 @@ impl State {
             let key = running.group.as_ref().map(GroupKey::detached);
             let scope = Scope { partition: running.claim.partition, key };
             self.retries.restart_one((running.claim, offset), until);
-            self.holds.remove_waiting(&scope);
+            self.failed_groups.remove_waiting(&scope);
             self.retries.postpone(scope, reason);
-            if let Some(chains) = self.executor.chains_mut() {
-                chains.tenant_turn_postponed(running.id);
+            if let Some(executor) = self.executor.extended_mut() {
+                executor.tenant_turn_postponed(running.id);
             }
         }
     }
@@ -375,9 +394,9 @@ impl State {
     /// the turns that they have taken.
     pub(crate) fn postpone_tenant(&mut self, turn: TurnId, until: Instant, now: Instant) -> bool {
         let has_tenants = self.config.options.tenant.is_some();
-        let is_new = match self.executor.chains_mut().filter(|_| has_tenants) {
-            Some(chains) => chains.postpone_tenant(turn, until, now),
-            None => {
+        let is_new = match self.executor.extended_mut() {
+            Some(executor) if has_tenants => executor.postpone_tenant(turn, until, now),
+            _ => {
                 let is_new = self.admission.postpone(until);
                 self.retries.restart(|_| true, self.admission.postponed_until().unwrap_or(until));
                 is_new
@@ -395,7 +414,7 @@ impl State {
     /// A group waits for its failed record at `offset`.
     pub(crate) fn add_waiting(&mut self, scope: Scope, offset: Offset) {
         if self.assignment.claim(scope.partition).is_some() {
-            self.holds.add_waiting(scope, offset);
+            self.failed_groups.add_waiting(scope, offset);
         }
     }
 
@@ -408,7 +427,7 @@ impl State {
         near_retry_limit: bool,
     ) {
         self.add_waiting(scope.clone(), offset);
-        self.holds.set_failure(&scope, error, near_retry_limit);
+        self.failed_groups.set_failure(&scope, error, near_retry_limit);
     }
 
     /// Takes a reload request, and returns how much to read for it; `None` if an earlier read answered it.

@@ -48,30 +48,30 @@ impl State {
     }
 
     /// Adds the reason for a wait, which the executor does not know.
-    pub(super) fn refine(&self, scope: &Scope, mut explain: Explain) -> Explain {
-        if let GroupState::BackingOff { until } = explain.state
-            && self.retries.is_postponed(scope)
-        {
-            explain.state = GroupState::Postponed { until };
+    pub(super) fn refine(&self, scope: &Scope, explain: Explain) -> Explain {
+        let head = explain.head;
+        let derived = |explain: &Explain| self.derive_wait(scope, explain);
+        self.waits
+            .explain((scope, self.ordering()), explain, derived, || self.barrier_of(scope, head))
+    }
+
+    /// The first reason that applies to the group, among those that the ledger does not store.
+    fn derive_wait(&self, scope: &Scope, explain: &Explain) -> Option<Wait> {
+        match (explain.state, self.admission.postponed_until()) {
+            (GroupState::BackingOff { until }, _) if self.retries.is_postponed(scope) => {
+                Some(Wait::Postponed { until })
+            }
+            (GroupState::BackingOff { .. }, _) => {
+                Some(Wait::Delayed { until: self.delayed_until(scope, explain)? })
+            }
+            (GroupState::Ready, Some(until)) => Some(Wait::Postponed { until }),
+            (GroupState::Ready, None) if self.are_outputs_full() => Some(Wait::OutputsFull),
+            (GroupState::Ready, None) => self
+                .admission
+                .waits_of(scope)
+                .next()
+                .or_else(|| self.crash_guard_wait(scope.partition, GroupState::Ready)),
+            (state, _) => self.crash_guard_wait(scope.partition, state),
         }
-        if matches!(explain.state, GroupState::BackingOff { .. })
-            && let Some(until) = self.delayed_until(scope, &explain)
-        {
-            explain.state = GroupState::Delayed { until };
-        }
-        if let (GroupState::Ready, Some(until)) = (explain.state, self.admission.postponed_until())
-        {
-            explain.state = GroupState::Postponed { until };
-        }
-        if explain.state == GroupState::Ready && self.are_outputs_full() {
-            explain.state = GroupState::OutputsFull;
-        }
-        let (gate, head) = (self.admission.waits_of(scope).next(), explain.head);
-        let barrier = || self.barrier_of(scope, head);
-        let mut explain = self.waits.explain((scope, self.ordering()), explain, gate, barrier);
-        if self.waits_for_crash_guard(scope.partition, explain.state) {
-            explain.state = GroupState::CrashGuard;
-        }
-        explain
     }
 }

@@ -101,7 +101,10 @@ impl Waits {
 
     /// A component keeps this turn instead of starting it.
     pub(super) fn keep(&mut self, turn: &Turn, wait: Wait) {
-        debug_assert!(matches!(wait.rules().means, Means::KeptTurn { .. }), "{wait:?} is a hold");
+        debug_assert!(
+            matches!(wait.rules().means, Means::KeptTurn { .. }),
+            "{wait:?} keeps no turn"
+        );
         let kept = Kept { wait, head: (turn.claim(), turn.offset()) };
         let is_new = self.kept.insert((turn.scope(), turn.id()), kept).is_none();
         self.kept_redrives += usize::from(is_new && turn.is_redriven());
@@ -172,16 +175,15 @@ impl Waits {
         (alone + explained.map(|it| it.records).sum::<usize>()) as u64 == load.held.records
     }
 
-    /// Adds the reason to the executor's view of a group. `gate` is why its next turn would be kept.
+    /// Adds the reason to the executor's view of a group. `derived` finds a reason that the ledger does not store.
     pub(super) fn explain(
         &self,
         (scope, order): (&Scope, Order),
         mut explain: Explain,
-        gate: Option<Wait>,
-        barrier: impl FnOnce() -> Option<BarrierWait>,
+        derived: impl FnOnce(&Explain) -> Option<Wait>,
+        barrier: impl Fn() -> Option<BarrierWait>,
     ) -> Explain {
-        let wait = match explain.state {
-            GroupState::Ready => gate,
+        let stored = match explain.state {
             GroupState::Running => {
                 let kept = self.kept_at(scope, (explain.claim, explain.head));
                 explain.attempts -= u32::from(kept.is_some());
@@ -195,7 +197,14 @@ impl Waits {
             GroupState::Held(Hold::Blocked) => self.holds_of(scope).next(),
             _ => None,
         };
-        Explain { state: wait.map_or(explain.state, |wait| wait.state(barrier)), ..explain }
+        if let Some(wait) = stored {
+            explain.state = wait.state(&barrier);
+        }
+        // It may be more exact than the stored one.
+        if let Some(wait) = derived(&explain) {
+            explain.state = wait.state(&barrier);
+        }
+        explain
     }
 
     /// Searches the partition, because the turn has another key if the executor orders several keys together.

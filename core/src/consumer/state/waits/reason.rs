@@ -1,10 +1,12 @@
 //! The reasons for which a group waits, and how each interacts with the other features.
 
+use std::time::Instant;
+
 use crate::executor::{BarrierWait, GroupState, Hold};
 
 /// Why the consumer does not start a group's next record. Of several holds, the first in this order is reported.
 ///
-/// Backoffs, lingers and intervals are the executor's own. A parked or cascading group does not wait: its records
+/// Retry backoffs, lingers and intervals are the executor's own. A parked or cascading group does not wait: its records
 /// move on, to a dead-letter log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::consumer::state) enum Wait {
@@ -27,6 +29,18 @@ pub(in crate::consumer::state) enum Wait {
     CrashMark,
     /// Its head was running during a crash, and waits to run alone.
     Suspect,
+    /// A handler has postponed its head, or the whole consumer.
+    Postponed {
+        until: Instant,
+    },
+    /// Its head is not due under `delay_by`.
+    Delayed {
+        until: Instant,
+    },
+    /// Unsent outputs fill their part of the budget.
+    OutputsFull,
+    /// Crash-loop detection holds back turns, or marks records before they run.
+    CrashGuard,
 }
 
 #[derive(Clone, Copy)]
@@ -51,12 +65,15 @@ pub(super) enum Means {
         /// The retry time limit of the record starts again when the wait ends.
         stops_retry_clock: bool,
     },
+    /// The group backs off, or the consumer takes no turns. Nothing is stored for the group, so the reason is derived
+    /// when it is reported, and cannot forbid isolating or parking. `until_end` keeps running.
+    NoTurn,
 }
 
 impl Wait {
     #[inline]
     pub(in crate::consumer::state) const fn rules(self) -> Rules {
-        use Means::{Hold, KeptTurn};
+        use Means::{Hold, KeptTurn, NoTurn};
         match self {
             // Parking it would let it overtake its earlier records. `State::awaits_barriers` delays the end for as
             // long as the other partition can make progress.
@@ -90,6 +107,10 @@ impl Wait {
                 may_park: true,
                 means: KeptTurn { stops_retry_clock: false },
             },
+            Self::Postponed { .. }
+            | Self::Delayed { .. }
+            | Self::OutputsFull
+            | Self::CrashGuard => Rules { may_isolate: true, may_park: true, means: NoTurn },
         }
     }
 
@@ -113,6 +134,10 @@ impl Wait {
             Self::Tenant => GroupState::TenantLimit,
             Self::CrashMark => GroupState::Committing,
             Self::Suspect => GroupState::Suspect,
+            Self::Postponed { until } => GroupState::Postponed { until },
+            Self::Delayed { until } => GroupState::Delayed { until },
+            Self::OutputsFull => GroupState::OutputsFull,
+            Self::CrashGuard => GroupState::CrashGuard,
         }
     }
 }

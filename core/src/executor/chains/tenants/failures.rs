@@ -5,17 +5,17 @@ use std::time::Instant;
 
 use super::ANSWER_WITHIN;
 use crate::executor::chains::Chains;
-use crate::executor::{CircuitFailure, Fate, Turn, TurnId};
+use crate::executor::{CircuitFailure, Fate, TenantFailure, Turn, TurnId};
 use crate::types::{Claim, GroupKey, Offset};
 
 impl Chains {
-    /// Returns the turn's tenant, and whether its circuit breaker was open before the failure and is open now.
+    /// Counts the failure in the circuit breaker of the turn's tenant, if it has one.
     pub(crate) fn tenant_turn_failed(
         &mut self,
         turn: TurnId,
         failure: CircuitFailure<'_>,
         now: Instant,
-    ) -> Option<(GroupKey, bool, bool)> {
+    ) -> Option<TenantFailure> {
         let tenants = self.tenants.as_mut()?;
         tenants.advance(self.time.observe(now));
         let ((id, _), rules) = (*tenants.running.get(&turn)?, tenants.options.breaker?);
@@ -23,7 +23,11 @@ impl Chains {
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
         tenant.circuit.failed(failure, rules, tenants.now);
-        let result = (tenant.name.clone(), was_open, tenant.circuit.is_open());
+        let result = TenantFailure {
+            tenant: tenant.name.clone(),
+            was_open,
+            is_open: tenant.circuit.is_open(),
+        };
         tenants.update(id);
         Some(result)
     }

@@ -20,10 +20,17 @@ use crate::{
     RoutingEpoch, SipRouter, Version, Want,
 };
 
-/// Expands to the list of all variants, and does not compile if one is missing.
+/// The reasons that are derived when they are reported.
+macro_rules! derived {
+    () => {
+        Wait::Postponed { .. } | Wait::Delayed { .. } | Wait::OutputsFull | Wait::CrashGuard
+    };
+}
+
+/// Expands to the list of all stored reasons, and does not compile if one is missing.
 macro_rules! every_wait {
     ($($wait:ident),*) => {{
-        let _ = |wait| match wait { $(Wait::$wait => ()),* };
+        let _ = |wait| match wait { $(Wait::$wait => (),)* derived!() => () };
         [$(Wait::$wait),*]
     }};
 }
@@ -76,6 +83,7 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             Wait::Suspect => {
                 (after_crash(&[0], now), GroupState::Suspect, GroupCondition::Suspect, 0)
             }
+            derived!() => unreachable!("it is not in the list"),
         };
         for running in take(&mut state, now) {
             assert_ne!(running.group, Some("a".into()), "{wait:?}");
@@ -100,6 +108,18 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
         let left = (state.waits.of(&scope("a")).count(), state.waits.kept(), state.open_turns());
         assert_eq!(left, (0, 0, 0), "{wait:?}");
     }
+}
+
+#[test]
+fn a_postponed_consumer_is_reported_before_a_pause_and_stores_no_wait() {
+    let now = Instant::now();
+    let until = now + std::time::Duration::from_secs(5);
+    let mut state = paused(&PauseTarget::Group("a".into()), now);
+    let reported = |state: &State| state.explain(&"a".into(), &[], now).unwrap().state;
+    assert_eq!(reported(&state), GroupState::Paused);
+    state.admission.postpone(until);
+    assert_eq!(reported(&state), GroupState::Postponed { until });
+    assert_eq!(state.waits.of(&scope("a")).count(), 0);
 }
 
 const BARRIER: BarrierWait = BarrierWait {

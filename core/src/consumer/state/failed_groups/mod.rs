@@ -26,7 +26,7 @@ const CHECK_GAP_MAX: Duration = Duration::from_secs(2);
 const ERROR_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Holds {
+pub(super) struct FailedGroups {
     /// The blocked and retrying groups of the owned partitions that have any.
     waiting: HashMap<PartitionId, WaitingGroups>,
     /// Waiting groups may have grown since the last check.
@@ -59,7 +59,7 @@ pub(super) enum Pressure {
     Progress,
 }
 
-impl Holds {
+impl FailedGroups {
     pub(super) fn release(&mut self, partition: PartitionId) {
         self.waiting.remove(&partition);
     }
@@ -241,50 +241,50 @@ mod tests {
     use crate::types::Progress;
 
     /// Group `a` is blocked with one record, and `b` with three.
-    fn two_blocked_groups(now: Instant) -> (Holds, Chains) {
-        let (mut holds, mut chains) = (Holds::default(), Chains::new(ChainsOptions::new()));
+    fn two_blocked_groups(now: Instant) -> (FailedGroups, Chains) {
+        let (mut failed, mut chains) = (FailedGroups::default(), Chains::new(ChainsOptions::new()));
         chains.assign(CLAIM, &Progress::default(), now);
         for (group, offset) in [("a", 0), ("b", 1)] {
             chains.hold(&scope(group), Some(Hold::Blocked));
-            holds.add_waiting(scope(group), Offset::new(offset));
+            failed.add_waiting(scope(group), Offset::new(offset));
         }
         chains.admit(CLAIM, chunk(0, ["a", "b", "b", "b"]), now);
-        (holds, chains)
+        (failed, chains)
     }
 
     #[test]
     fn waiting_groups_are_counted_exactly_whether_few_or_most_of_them_change() {
         let (now, names) = (Instant::now(), (0..200).map(|n| n.to_string()).collect::<Vec<_>>());
-        let (mut holds, mut chains) = (Holds::default(), Chains::new(ChainsOptions::new()));
+        let (mut failed, mut chains) = (FailedGroups::default(), Chains::new(ChainsOptions::new()));
         chains.assign(CLAIM, &Progress::default(), now);
         for (offset, name) in (0..).zip(&names) {
             let scope = Scope::new(PARTITION, name);
             chains.hold(&scope, Some(Hold::Blocked));
-            holds.add_waiting(scope, Offset::new(offset));
+            failed.add_waiting(scope, Offset::new(offset));
         }
         let mut records = 0;
         for changed in [200, 3, 150, 3] {
             let chunk = chunk(records, names[..changed].iter().map(String::as_str));
-            holds.admitted(PARTITION, &chunk);
+            failed.admitted(PARTITION, &chunk);
             chains.admit(CLAIM, chunk, now);
-            holds.recount(PARTITION, |scope| chains.explain(scope));
+            failed.recount(PARTITION, |scope| chains.explain(scope));
             records += changed as u64;
-            assert_eq!(holds.waiting[&PARTITION].records(), records);
+            assert_eq!(failed.waiting[&PARTITION].records(), records);
         }
     }
 
     #[test]
     fn pressure_is_reported_once_and_selects_the_largest_or_oldest_groups() {
-        let (mut holds, chains) = two_blocked_groups(Instant::now());
-        holds.recount(PARTITION, |scope| chains.explain(scope));
+        let (mut failed, chains) = two_blocked_groups(Instant::now());
+        failed.recount(PARTITION, |scope| chains.explain(scope));
         let mut warnings = Vec::new();
         let pressure = [100, 8, 4].map(|capacity| {
             let usage = Usage { capacity, progress_full: false, report_full: true };
-            holds.pressure(PARTITION, usage, &mut warnings)
+            failed.pressure(PARTITION, usage, &mut warnings)
         });
         assert_eq!(pressure, [None, None, Some(Pressure::Records(1))]);
         assert_eq!(warnings, [Warning::HeldBack { partition: PARTITION, groups: 2, records: 4 }]);
-        let choose = |pressure| holds.choose_to_park(PARTITION, pressure, &chains, |_| true);
+        let choose = |pressure| failed.choose_to_park(PARTITION, pressure, &chains, |_| true);
         assert_eq!(choose(Pressure::Records(1)), [(scope("b"), Offset::new(1))]);
         assert_eq!(choose(Pressure::Progress), [(scope("a"), Offset::ZERO)]);
     }
@@ -292,21 +292,21 @@ mod tests {
     #[test]
     fn checks_are_spaced_and_run_only_after_a_change() {
         let now = Instant::now();
-        let (mut holds, _) = two_blocked_groups(now);
-        assert_eq!(holds.poll_check(now), Check::Now(vec![PARTITION]));
-        assert_eq!(holds.poll_check(now), Check::No);
-        holds.note_change();
-        assert_eq!(holds.poll_check(now), Check::At(now + CHECK_EVERY));
+        let (mut failed, _) = two_blocked_groups(now);
+        assert_eq!(failed.poll_check(now), Check::Now(vec![PARTITION]));
+        assert_eq!(failed.poll_check(now), Check::No);
+        failed.note_change();
+        assert_eq!(failed.poll_check(now), Check::At(now + CHECK_EVERY));
     }
 
     #[test]
     fn checks_of_many_groups_are_further_apart() {
-        let (now, mut holds) = (Instant::now(), Holds::default());
+        let (now, mut failed) = (Instant::now(), FailedGroups::default());
         for number in 0..10_000 {
-            holds.add_waiting(Scope::new(PARTITION, number.to_string()), Offset::new(number));
+            failed.add_waiting(Scope::new(PARTITION, number.to_string()), Offset::new(number));
         }
-        assert_eq!(holds.poll_check(now), Check::Now(vec![PARTITION]));
-        holds.note_change();
-        assert_eq!(holds.poll_check(now), Check::At(now + Duration::from_millis(200)));
+        assert_eq!(failed.poll_check(now), Check::Now(vec![PARTITION]));
+        failed.note_change();
+        assert_eq!(failed.poll_check(now), Check::At(now + Duration::from_millis(200)));
     }
 }
