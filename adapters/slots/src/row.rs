@@ -90,6 +90,8 @@ impl Row {
         if let Some(before) = before {
             self.next.remove(&(before, index));
         }
-        self.next.extend(rank.map(|rank| (rank, index)));
+        if let Some(rank) = rank {
+            self.next.insert((rank, index));
+        }
     }
 }

@@ -208,7 +208,11 @@ impl Circuit {
     ) {
         let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_weak);
         if !is_own {
-            self.evidence.extend(evidence.filter(|group| !self.evidence.contains(group)));
+            if let Some(group) = evidence
+                && !self.evidence.contains(&group)
+            {
+                self.evidence.push_back(group);
+            }
             if evidence.is_some() {
                 let (_, groups) = self.streak.get_or_insert((now, 0));
                 *groups = (*groups + 1).min(self.evidence.len() as u64);

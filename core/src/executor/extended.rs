@@ -1,5 +1,10 @@
 //! What the consumer needs from the default executor beyond [`GroupExecutor`](super::GroupExecutor).
 
+#![allow(
+    clippy::needless_arbitrary_self_type,
+    reason = "the macro needs the type of each receiver"
+)]
+
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Instant;

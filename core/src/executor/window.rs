@@ -298,8 +298,12 @@ impl OffsetWindow {
         let (mut front, mut back) = (self.first, self.last);
         while low.len() + high.len() < count {
             let (first, last) = (self.nodes[front as usize], self.nodes[back as usize]);
-            low.extend(first.done_below().then_some(front));
-            high.extend((last.done_below() && back != front).then_some(back));
+            if first.done_below() {
+                low.push(front);
+            }
+            if last.done_below() && back != front {
+                high.push(back);
+            }
             (front, back) = (first.next, last.prev());
         }
         low.into_iter().chain(high.into_iter().rev())
@@ -365,7 +369,9 @@ impl OffsetWindow {
         let mut ranges = 0;
         for slot in self.slots() {
             ranges += usize::from(self.is_done_below(slot));
-            owner_of(slot).into_iter().for_each(|owner| reach(owner, self.offset(slot), ranges));
+            if let Some(owner) = owner_of(slot) {
+                reach(owner, self.offset(slot), ranges);
+            }
         }
         (0..count).for_each(|owner| reach(owner, self.next, ranges + usize::from(self.done_above)));
         gaps

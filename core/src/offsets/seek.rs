@@ -6,7 +6,7 @@ use super::access::{Access, Change};
 use super::barriers::Planned;
 use super::target::SeekTo;
 use crate::log::Position;
-use crate::types::{Continuation, Epoch, LogUuid, Marks, Offset, Partition, Progress};
+use crate::types::{Continuation, LogUuid, Marks, Offset, Partition, Progress};
 use crate::{Error, ErrorKind};
 
 const ACTION: &str = "seek";

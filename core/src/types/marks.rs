@@ -171,7 +171,7 @@ impl Marks {
         // This must be last: an empty list matters only beside other marks, where it distinguishes this writer from an
         // older one.
         if let Some(all) = &self.checkpoints
-            && !(all.is_empty() && entries.is_empty())
+            && (!all.is_empty() || !entries.is_empty())
         {
             write_checkpoints(all, entries);
         }

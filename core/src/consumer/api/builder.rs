@@ -135,8 +135,9 @@ impl ConsumerBuilder {
     /// a copy, so its retention, status, seeks and skips work as for a subscription of its own. So do those of
     /// PostgreSQL logs in one schema. Any other log treats the first log's store as a [custom store](Self::store).
     pub fn log(mut self, log: impl Log + 'static) -> Self {
-        let own = self.find_own.and_then(|find| find(log.as_any().unwrap_or(&log)));
-        self.own_stores.extend(own.map(|own| (log.info().uuid, own)));
+        if let Some(own) = self.find_own.and_then(|find| find(log.as_any().unwrap_or(&log))) {
+            self.own_stores.push((log.info().uuid, own));
+        }
         self.subscription.logs.push(Arc::new(log));
         self
     }

@@ -120,7 +120,9 @@ impl Config {
         if self.options.extractor.is_some() || self.options.filter.is_some() {
             for Stored { record, .. } in records {
                 let size = record.size_bytes();
-                self.options.filter.iter().for_each(|filter| filter.apply(record));
+                if let Some(filter) = &self.options.filter {
+                    filter.apply(record);
+                }
                 if self.options.extractor.is_some() {
                     *record = self.rekeyed(record);
                 }

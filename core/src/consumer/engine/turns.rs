@@ -99,7 +99,9 @@ impl Engine {
             });
             self.log_retry(running, running.offset_of(terminal), attempts, &error);
         }
-        warning.iter().for_each(|warning| self.warn(warning));
+        if let Some(warning) = &warning {
+            self.warn(warning);
+        }
         ended
     }
 

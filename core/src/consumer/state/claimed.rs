@@ -19,7 +19,9 @@ pub(super) struct ClaimedProgress {
 impl ClaimedProgress {
     pub(super) fn own(&mut self, id: PartitionId, progress: &Progress, keys: Option<KeyHistory>) {
         self.keyless.insert(id, progress.of_group(None, None));
-        self.keys.extend(keys.map(|keys| (id, keys.started())));
+        if let Some(keys) = keys {
+            self.keys.insert(id, keys.started());
+        }
     }
 
     pub(super) fn release(&mut self, id: PartitionId) {
@@ -30,7 +32,9 @@ impl ClaimedProgress {
 
     pub(super) fn set_overflowed(&mut self, id: PartitionId, progress: Option<&Progress>) {
         self.overflowed.remove(&id);
-        self.overflowed.extend(progress.map(|progress| (id, (progress.clone(), false))));
+        if let Some(progress) = progress {
+            self.overflowed.insert(id, (progress.clone(), false));
+        }
     }
 
     /// Makes all overflowed progress due. Returns whether there is any.

@@ -90,7 +90,9 @@ impl KeyHistory {
         for stored in &records[records.partition_point(|it| it.offset < end)..] {
             sum = sum.wrapping_add(self.hash(stored.offset, stored.key()));
             self.points.push_back((stored.offset.after(), sum));
-            self.resumed.iter_mut().for_each(|resumed| resumed.see(stored));
+            if let Some(resumed) = &mut self.resumed {
+                resumed.see(stored);
+            }
         }
         if self.end() < next {
             self.points.push_back((next, sum));

@@ -15,7 +15,7 @@ mod tenant;
 mod tests;
 
 pub(super) use reads::Need;
-pub(super) use tenant::{Loan, NewTenant, Stuck};
+pub(super) use tenant::{KeptRecords, Loan, NewTenant, Stuck};
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -93,6 +93,18 @@ pub(super) enum Feed {
     Pass,
     /// None, until a pass crosses its cursor.
     Behind,
+}
+
+/// A group that is about to be isolated.
+pub(super) struct NewGroup {
+    pub(super) hash: u64,
+    pub(super) chain: u32,
+    /// Its records in memory. They are all that it has below `cursor`, or below the last of them.
+    pub(super) unfinished: VecDeque<Offset>,
+    pub(super) bytes: u64,
+    pub(super) cursor: Offset,
+    /// The ranges that were finished before the isolation.
+    pub(super) finished_before: Arc<Ranges>,
 }
 
 impl Cursors {
@@ -183,16 +195,11 @@ impl Cursors {
         self.get(index).head(self.position)
     }
 
-    /// Isolates a group that holds these records, all that it has below `cursor` or among them.
-    pub(super) fn add(
-        &mut self,
-        (hash, chain): (u64, u32),
-        (unfinished, bytes): (VecDeque<Offset>, u64),
-        (cursor, finished_before): (Offset, &Arc<Ranges>),
-        now: Nanos,
-    ) -> u32 {
+    /// Isolates a group, and returns its index.
+    pub(super) fn add(&mut self, new: NewGroup, now: Nanos) -> u32 {
+        let NewGroup { hash, chain, unfinished, bytes, cursor, finished_before } = new;
         let cursor = unfinished.back().map_or(cursor, |last| cursor.max(last.after()));
-        let finished_before = Some(Arc::clone(finished_before));
+        let finished_before = Some(finished_before);
         let mut group =
             Group { unfinished, bytes, finished_before, ..Group::new(hash, chain, cursor) };
         group.pace.start(now);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::Chains;
 use super::chain::State;
+use super::cursors::NewGroup;
 use super::entries::NIL;
 use super::live_claim::LiveClaim;
 use super::timers::Nanos;
@@ -74,7 +75,7 @@ impl Chains {
             live.entries.ring(it.tail, it.len).for_each(|entry| live.window.detach(entry));
         }
         for &(chain, service_time) in &chains {
-            self.add_cursor(chain, (position, &finished), service_time, now);
+            self.add_cursor(chain, position, &finished, service_time, now);
         }
         self.claims.pool_mut().add_isolated(chains.len());
         self.share_with_isolated(slot, now);
@@ -93,21 +94,25 @@ impl Chains {
         if self.groups.get(chain).runs_in_window() { self.running(chain) } else { 0 }
     }
 
-    /// Gives a chain whose records are not in the window a cursor. See [`Cursors::add`](super::cursors::Cursors::add).
+    /// Gives a chain whose records are not in the window a cursor.
     pub(super) fn add_cursor(
         &mut self,
         chain: u32,
-        start: (Offset, &Arc<Ranges>),
+        cursor: Offset,
+        finished_before: &Arc<Ranges>,
         service_time: Option<Duration>,
         now: Nanos,
     ) {
         let (scope, it) = (self.scope_of(chain), self.groups.get_mut(chain));
         let Some(live) = self.claims.live_mut(it.slot) else { return };
         let entries = || live.entries.ring(it.tail, it.len);
-        let offsets = entries().map(|entry| live.window.offset(entry)).collect();
+        let unfinished = entries().map(|entry| live.window.offset(entry)).collect();
         let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
         let hash = GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
-        let index = live.cursors.add((hash, chain), (offsets, bytes), start, now);
+        let finished_before = Arc::clone(finished_before);
+        let index = live
+            .cursors
+            .add(NewGroup { hash, chain, unfinished, bytes, cursor, finished_before }, now);
         it.set_cursor_index(Some(index));
         let (offset, records) = (live.cursors.head(index), it.len.into());
         self.lag_events.push(LagEvent::Isolated { scope, offset, records, service_time });
@@ -124,7 +129,9 @@ impl Chains {
     pub(super) fn limit_isolated(&mut self, now: Nanos) {
         let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         for slot in self.isolating.clone() {
-            self.claims.live_mut(slot).into_iter().for_each(|it| it.cursors.set_max(max, refill));
+            if let Some(live) = self.claims.live_mut(slot) {
+                live.cursors.set_max(max, refill);
+            }
             for chain in self.isolated_chains(slot) {
                 self.truncate(chain, now);
             }
@@ -266,13 +273,16 @@ impl Chains {
         }
         if is_tenant {
             let partition = live.claim.partition;
-            let event = tenant.map(|tenant| LagEvent::TenantRejoined { partition, tenant });
-            self.lag_events.extend(event.filter(|_| report));
+            if report && let Some(tenant) = tenant {
+                self.lag_events.push(LagEvent::TenantRejoined { partition, tenant });
+            }
             return self.claims.pool_mut().remove_tenant(lent);
         }
         self.claims.pool_mut().remove_isolated(1);
         let Some(chain) = chain else { return };
-        self.lag_events.extend(report.then(|| self.scope_of(chain)).map(LagEvent::Rejoined));
+        if report {
+            self.lag_events.push(LagEvent::Rejoined(self.scope_of(chain)));
+        }
         self.groups.get_mut(chain).set_cursor_index(None);
         self.remove_if_unused(chain);
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::Chains;
-use super::cursors::NewTenant;
+use super::cursors::{KeptRecords, NewTenant};
 use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
@@ -20,8 +20,7 @@ const RECORD_BYTES: usize = 8;
 struct Cut {
     /// The first one that does not; `None` if all stay.
     at: Option<Offset>,
-    /// Their offsets and chains, ascending, and their bytes.
-    kept: (Vec<(Offset, u32)>, u64),
+    kept: KeptRecords,
     /// How many stay in each chain.
     chains: BTreeMap<u32, u32>,
 }
@@ -65,8 +64,8 @@ impl Chains {
             gaps.chain(live.window.ranges_ahead()).for_each(|(from, to)| done.push(from, to));
             let cursor = cut.at.unwrap_or_else(|| live.window.fetch_position());
             let finished_below = finished_below.min(live.window.fetch_position());
-            let (hash, records) = (TenantRule::hash(&name), cut.kept);
-            (NewTenant { name, hash, records, cursor, done, finished_below }, cut.chains)
+            let (hash, kept) = (TenantRule::hash(&name), cut.kept);
+            (NewTenant { name, hash, kept, cursor, done, finished_below }, cut.chains)
         };
         let plans: Vec<_> = chosen.iter().zip(gaps).map(plan).collect();
         let running: usize = owners.keys().map(|chain| self.running_in_window(*chain)).sum();
@@ -122,7 +121,9 @@ impl Chains {
         let (partition, offset) = (live.claim.partition, live.cursors.head(index));
         let tenant = new.name.clone();
         self.lag_events.push(LagEvent::TenantIsolated { partition, tenant, offset, records });
-        chains.iter().for_each(|(chain, keep)| _ = self.drop_after(*chain, *keep, now));
+        for (chain, keep) in chains {
+            self.drop_after(*chain, *keep, now);
+        }
     }
 
     /// Keeps the first records of these chains up to `max`, and those that are running, being diverted or below
@@ -140,7 +141,7 @@ impl Chains {
         }
         records.sort_unstable();
         let chains = chains.iter().map(|chain| (*chain, 0)).collect();
-        let mut cut = Cut { at: None, kept: (Vec::new(), 0), chains };
+        let mut cut = Cut { at: None, kept: KeptRecords::default(), chains };
         for (offset, entry, chain, is_pinned) in records {
             let has_room = !max.is_spent() || offset < keep_below;
             let fits = cut.at.is_none() && has_room && live.entries.get(entry).has_body();
@@ -150,8 +151,8 @@ impl Chains {
             }
             let bytes = live.entries.bytes(entry);
             max = max.minus(Budget::new(1, bytes));
-            cut.kept.0.push((offset, chain));
-            cut.kept.1 += bytes;
+            cut.kept.records.push((offset, chain));
+            cut.kept.bytes += bytes;
             cut.chains.entry(chain).and_modify(|count| *count += 1);
         }
         cut
@@ -159,9 +160,8 @@ impl Chains {
 
     /// The chains that have records under a tenant's cursor, ascending.
     pub(super) fn chains_of_tenant(&self, slot: u32, index: u32) -> Vec<u32> {
-        let chains =
-            self.claims.live(slot).into_iter().flat_map(|it| it.cursors.tenant_chains(index));
-        let mut chains: Vec<_> = chains.collect();
+        let Some(live) = self.claims.live(slot) else { return Vec::new() };
+        let mut chains: Vec<_> = live.cursors.tenant_chains(index).collect();
         chains.sort_unstable();
         chains.dedup();
         chains.retain(|chain| {
@@ -222,7 +222,9 @@ impl Chains {
         if let Some(live) = self.claims.live_mut(slot) {
             live.cursors.rewind_tenant(index, cursor, kept);
         }
-        chains.into_iter().for_each(|(chain, keep)| _ = self.drop_after(chain, keep, now));
+        for (chain, keep) in chains {
+            self.drop_after(chain, keep, now);
+        }
     }
 
     /// Gives these chains of an isolated tenant cursors of their own, so that its other groups are read. Returns false
@@ -246,7 +248,7 @@ impl Chains {
         let (cursor, finished) = live.cursors.split_off(index, is_chosen, bytes);
         live.limit = limit;
         for chain in chains {
-            self.add_cursor(*chain, (cursor, &finished), None, now);
+            self.add_cursor(*chain, cursor, &finished, None, now);
         }
         self.claims.pool_mut().add_isolated(chains.len());
         true

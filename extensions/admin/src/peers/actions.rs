@@ -126,7 +126,9 @@ async fn control(call: &Call<'_>, selection: &Selection, forwarded: Forwarded) -
 
     let (status, mut body) = conclude(call, selection.key(), replicas).await;
     for (name, value) in fields {
-        value.into_iter().for_each(|value| body[name] = value);
+        if let Some(value) = value {
+            body[name] = value;
+        }
     }
     if body["stored"] == true {
         if let Some(error) = body["error"].as_str() {

@@ -29,7 +29,10 @@ pub(super) async fn tenant(call: &Call<'_>, name: &GroupKey) -> Result<Response,
         Err(refusal) => missing.push(format!("its dead letters ({})", refusal.message())),
     }
     add_missing(&mut replicas, &json!(call.handle.status().await.members));
-    missing.extend(Some(describe_silent(&replicas)).filter(|it| !it.is_empty()));
+    let silent = describe_silent(&replicas);
+    if !silent.is_empty() {
+        missing.push(silent);
+    }
     body["complete"] = json!(missing.is_empty());
     if !missing.is_empty() {
         body["warning"] = json!(format!("the answer lacks {}", missing.join(", and ")));

@@ -276,7 +276,9 @@ impl Table {
         let elapsed_ms = now.wall.as_millis().saturating_sub(checked_at.as_millis()).max(0);
         let wait = self.limits.check_every.saturating_sub(Duration::from_millis(elapsed_ms as u64));
         let due = (message.checks < self.limits.checks_max).then(|| now.instant + wait);
-        self.schedule.extend(due.map(|due| (due, message.id)));
+        if let Some(due) = due {
+            self.schedule.insert((due, message.id));
+        }
         self.undecided.insert(message.id, Live { message, checked_at, due });
     }
 

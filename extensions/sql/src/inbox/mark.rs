@@ -47,7 +47,9 @@ pub(super) async fn mark<DB: Database>(
                 continue;
             };
             notices.report(subscription, turn, notice, entry.offset);
-            outdated.extend((notice == Notice::OffsetReused).then_some(entry));
+            if notice == Notice::OffsetReused {
+                outdated.push(entry);
+            }
         }
         if outdated.is_empty() {
             let events = skipped.iter().filter(|it| is_event(&it.id));

@@ -68,7 +68,9 @@ pub(super) async fn prune<DB: Database>(
             }
         };
         oldest = oldest.min(reached);
-        backlogs.extend(committed.map(|committed| (key, committed, reached)));
+        if let Some(committed) = committed {
+            backlogs.push((key, committed, reached));
+        }
     }
     let before =
         |reached: Timestamp| Timestamp::from_millis(reached.as_millis().saturating_sub(keep_ms));

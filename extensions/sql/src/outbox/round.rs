@@ -127,7 +127,9 @@ impl Round {
     fn add(&mut self, queue: Option<usize>, page: Vec<Entry>) {
         for (index, entry) in page.into_iter().enumerate() {
             let Ok(record) = &entry.record else {
-                self.damaged.extend((index == 0).then_some(entry));
+                if index == 0 {
+                    self.damaged.push(entry);
+                }
                 return;
             };
             self.records.push(record.clone());

@@ -149,7 +149,9 @@ impl State {
             }
             (Finding::Duplicate { serial, .. }, Some(last)) if serial <= last.2 => last,
             (Finding::Duplicate { serial, in_same_log }, _) => {
-                early.extend(in_same_log.then_some(serial));
+                if in_same_log {
+                    early.insert(serial);
+                }
                 (record, routing, serial)
             }
         };

@@ -154,7 +154,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             let of = (&args.log.location, &**name, partition);
             let deleted = progress.as_ref().and_then(|it| Deleted::find(of, &earliest, it));
             let progress = progress.unwrap_or_default();
-            unchecked.extend(lacks_park_log(&progress, &entries).then_some(partition));
+            if lacks_park_log(&progress, &entries) {
+                unchecked.push(partition);
+            }
             parts.push(
                 explain(&args, (&log, &offsets), (name, partition), (&progress, deleted), &entries)
                     .await?,
@@ -227,9 +229,11 @@ async fn explain<'a>(
     let head = held.map(|(_, group)| &group.head.stored).or(found.head.as_ref());
 
     let mut advice = Vec::from_iter(deleted.as_ref().map(|it| it.advice.clone()));
-    advice.extend(found.open_transaction.map(|start| format!(
-        "The partition has an open transaction at offset {start}. No record from there on is read until its producer commits or aborts it; `kafka-transactions.sh` finds the producer."
-    )));
+    if let Some(start) = found.open_transaction {
+        advice.push(format!(
+            "The partition has an open transaction at offset {start}. No record from there on is read until its producer commits or aborts it; `kafka-transactions.sh` finds the producer."
+        ));
+    }
     let is_readable = |offset| found.open_transaction.is_none_or(|start| offset < start);
     let waiting = found.head.as_ref().filter(|head| held.is_none() && is_readable(head.offset));
     let refusal = match waiting.filter(|head| head.routing > RoutingEpoch::FIRST) {
@@ -334,7 +338,9 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
         None => "write:   no waiting record was found".to_owned(),
     }];
     lines.push(format!("route:   the log's router chooses partition {}", it.routed_partition));
-    lines.extend(it.member.iter().map(|member| format!("member:  {member}")));
+    if let Some(member) = &it.member {
+        lines.push(format!("member:  {member}"));
+    }
     let bound = if it.is_complete { "" } else { "at least " };
     lines.push(format!("execute: {bound}{} unfinished in the log", count(it.unfinished, "record")));
     if let Some(attempts) = it.attempts {
@@ -343,7 +349,9 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
             "         {records} parked or dead-lettered, the first after {attempts}"
         ));
     }
-    lines.extend(it.error.map(|error| format!("         last error: {}", names::escaped(error))));
+    if let Some(error) = it.error {
+        lines.push(format!("         last error: {}", names::escaped(error)));
+    }
     lines
         .push(format!("commit:  partition {partition} is committed up to offset {}", it.committed));
     lines.extend(it.advice.lines().map(str::to_owned));

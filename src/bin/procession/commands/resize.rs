@@ -85,7 +85,9 @@ async fn note_parked(args: &Args) -> Result<(), CliError> {
         let (offsets, mut parked) = (subscriptions.offsets(&name), Vec::new());
         for partition in 0..subscriptions.log().readable_partitions().get() {
             let progress = offsets.progress(Partition::new(partition)).await?;
-            parked.extend(progress.is_some_and(|it| it.has_parked_groups()).then_some(partition));
+            if progress.is_some_and(|it| it.has_parked_groups()) {
+                parked.push(partition);
+            }
         }
         if !parked.is_empty() {
             note(&format!(

@@ -86,7 +86,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         }
         all.push((Some(&**name), progress));
     }
-    all.extend(names.is_empty().then_some((None, Vec::new())));
+    if names.is_empty() {
+        all.push((None, Vec::new()));
+    }
     // Queried first, so that it exceeds the readable end only if a transaction is open.
     let appended = match log.uncommitted() {
         Some(view) => view.ends(Position::End).await?,

@@ -109,7 +109,7 @@ impl ExternalStore {
         let has_changed =
             |it: &Place| matches!(it, Place::Undecided(claimed) if claimed != progress);
         let has_changed = lock(&self.places).get(key).is_some_and(has_changed);
-        if let Some(Source { own, .. }) = self.sources.get(&key.log).filter(|_| has_changed) {
+        if has_changed && let Some(Source { own, .. }) = self.sources.get(&key.log) {
             if self.is_external(&**own, key, progress).await {
                 lock(&self.places).insert(key.clone(), Place::External(None));
             } else {

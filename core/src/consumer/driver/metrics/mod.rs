@@ -79,7 +79,9 @@ impl Publisher<'_> {
         };
         let mut known = std::mem::take(ends);
         for ((id, _), answer) in logs.iter().zip(answers) {
-            ends.extend(answer.ok().or_else(|| known.remove(id)).map(|answer| (*id, answer)));
+            if let Some(answer) = answer.ok().or_else(|| known.remove(id)) {
+                ends.insert(*id, answer);
+            }
         }
     }
 

@@ -162,7 +162,7 @@ async fn seek(
     }
     let targets: Vec<_> = claims.iter().map(|claimed| claimed.target.clone()).collect();
     check_seek(engine, &targets).await?;
-    if let Some(forget) = engine.options().forget.as_ref().filter(|_| forgets) {
+    if forgets && let Some(forget) = &engine.options().forget {
         // The transaction of a cancelled turn could otherwise add a mark after the deletion.
         for fence in &engine.options().fences {
             try_join_all(claims.iter().map(|it| fence.raise(&it.key, it.epoch))).await?;
@@ -203,7 +203,9 @@ async fn store(engine: &Engine, claims: Vec<Claimed>, is_first: bool) -> Vec<Cla
             failed => {
                 let Some(error) = failed.into_error() else { continue };
                 claimed.target.refuse(NotMoved::Unknown, Some(&error));
-                again.extend(error.is_transient().then_some(claimed));
+                if error.is_transient() {
+                    again.push(claimed);
+                }
             }
         }
     }

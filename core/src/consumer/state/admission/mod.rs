@@ -213,7 +213,9 @@ impl Admission {
     }
 
     pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
-        self.breaker.iter_mut().for_each(|it| it.excuse(record));
+        if let Some(breaker) = &mut self.breaker {
+            breaker.excuse(record);
+        }
     }
 
     /// See [`Breaker::give_up`]. With tenants, each gives up by itself.
@@ -230,17 +232,23 @@ impl Admission {
     }
 
     pub(super) fn restart_outage(&mut self) {
-        self.breaker.iter_mut().for_each(Breaker::restart);
+        if let Some(breaker) = &mut self.breaker {
+            breaker.restart();
+        }
     }
 
     /// The record has reached the policy.
     pub(super) fn forget(&mut self, record: (Claim, Offset)) {
-        self.breaker.iter_mut().for_each(|it| it.forget(record));
+        if let Some(breaker) = &mut self.breaker {
+            breaker.forget(record);
+        }
     }
 
     /// The `new` record runs instead of the `old` one.
     pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
-        self.breaker.iter_mut().for_each(|it| it.replace(old, new));
+        if let Some(breaker) = &mut self.breaker {
+            breaker.replace(old, new);
+        }
     }
 
     /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.

@@ -398,8 +398,9 @@ impl<T> CrashGuard<T> {
     /// does not count as a crash.
     pub(super) fn release(&mut self, partition: PartitionId) {
         self.unmark_running(partition);
-        let released = self.claims.remove(&partition).and_then(Guarded::release);
-        self.released.extend(released.map(|released| (partition, released)));
+        if let Some(released) = self.claims.remove(&partition).and_then(Guarded::release) {
+            self.released.insert(partition, released);
+        }
         self.update_active(partition);
     }
 

@@ -101,7 +101,9 @@ impl FailedGroups {
 
     /// Any group of the partition may hold fewer records.
     pub(super) fn recount_all_later(&mut self, partition: PartitionId) {
-        self.waiting.get_mut(&partition).into_iter().for_each(WaitingGroups::touch_all);
+        if let Some(groups) = self.waiting.get_mut(&partition) {
+            groups.touch_all();
+        }
         self.note_change();
     }
 

@@ -104,7 +104,9 @@ impl State {
             // The commit interval may be long.
             self.commit_now(effects);
         }
-        effects.warnings.extend(self.barriers.long_wait(source, now).map(|it| warning(it, now)));
+        if let Some(wait) = self.barriers.long_wait(source, now) {
+            effects.warnings.push(warning(wait, now));
+        }
         self.fail_if_end_is_unreachable(effects);
         released.is_some()
     }
@@ -123,7 +125,9 @@ impl State {
         resumed.iter().for_each(|scope| self.assignment.reopen(scope.partition));
         let groups = stuck.len();
         let longest = stuck.into_iter().min_by_key(|(_, it)| (it.since, it.offset));
-        effects.warnings.extend(longest.map(|(scope, it)| warning((scope, it, groups), now)));
+        if let Some((scope, waiter)) = longest {
+            effects.warnings.push(warning((scope, waiter, groups), now));
+        }
         effects.wake_driver |= !resumed.is_empty();
     }
 

@@ -75,7 +75,9 @@ impl State {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
             self.failed_groups.remove_waiting(&turn.scope());
         }
-        if let Some(executor) = self.executor.extended_mut().filter(|_| !turn.is_redriven()) {
+        if !turn.is_redriven()
+            && let Some(executor) = self.executor.extended_mut()
+        {
             executor.defer(turn.id());
         }
         self.waits.keep(&turn, wait);

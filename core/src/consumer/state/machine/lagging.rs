@@ -39,15 +39,16 @@ impl State {
     pub(super) fn isolation(
         &mut self,
     ) -> Option<(&mut impl ExtendedExecutor, impl Fn(&Scope) -> bool)> {
-        let Self { executor, waits, admission, config, failed_groups, .. } = self;
-        let may_isolate = |scope: &Scope| {
+        let (waits, admission) = (&self.waits, &self.admission);
+        let (config, failed_groups) = (&self.config, &self.failed_groups);
+        let may_isolate = move |scope: &Scope| {
             let rules = || waits.of(scope).chain(admission.waits_of(scope)).map(Wait::rules);
             let is_parked_instead = config.overflow_log().is_some()
                 && failed_groups.is_waiting(scope)
                 && rules().all(|it| it.may_park);
             !is_parked_instead && rules().all(|it| it.may_isolate)
         };
-        Some((executor.extended_mut()?, may_isolate))
+        Some((self.executor.extended_mut()?, may_isolate))
     }
 
     #[inline]

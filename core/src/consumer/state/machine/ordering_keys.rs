@@ -23,7 +23,9 @@ impl State {
             started.push(turn);
             return true;
         }
-        started.extend(self.fail_unkeyed(turn, now, effects));
+        if let Some(turn) = self.fail_unkeyed(turn, now, effects) {
+            started.push(turn);
+        }
         self.lifecycle.is_running()
     }
 

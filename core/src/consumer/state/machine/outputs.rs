@@ -83,8 +83,9 @@ impl State {
                     && (it.is_current || !outputs.needs_new_progress(partition))
             };
             if !self.config.options.exactly_once || snapshots.iter().any(covers) {
-                let claim = self.assignment.claim(partition);
-                unsent.extend(claim.map(|claim| outputs.unsent(claim)));
+                if let Some(claim) = self.assignment.claim(partition) {
+                    unsent.push(outputs.unsent(claim));
+                }
                 continue;
             }
             snapshots.retain(|it| it.claim.partition != partition);

@@ -244,7 +244,9 @@ impl State {
             }
             let drained = draining && open == 0;
             observe(&self.config, claim, |events| events.dropped(drained));
-            forced.extend((!drained).then_some(partition));
+            if !drained {
+                forced.push(partition);
+            }
             claims.push(claim);
         }
         if !claims.is_empty() {
@@ -273,7 +275,9 @@ impl State {
         self.waits.release(&mut *self.executor, partition, held);
         self.failed_groups.release(partition);
         self.barriers.release(partition);
-        self.delay.iter_mut().for_each(|delay| delay.release(partition));
+        if let Some(delay) = &mut self.delay {
+            delay.release(partition);
+        }
         self.claimed.release(partition);
         self.retries.release(claim);
         self.admission.release(claim);

@@ -51,13 +51,20 @@ pub(in super::super) struct Stuck {
     pub(in super::super) cursor: Offset,
 }
 
+/// The records of a tenant that stay in memory.
+#[derive(Debug, Default)]
+pub(in super::super) struct KeptRecords {
+    /// Their offsets and chains, ascending.
+    pub(in super::super) records: Vec<(Offset, u32)>,
+    pub(in super::super) bytes: u64,
+}
+
 /// A tenant that is about to be isolated.
 #[derive(Debug)]
 pub(in super::super) struct NewTenant {
     pub(in super::super) name: GroupKey,
     pub(in super::super) hash: u64,
-    /// The offsets and chains of the records that stay in memory, and their bytes.
-    pub(in super::super) records: (Vec<(Offset, u32)>, u64),
+    pub(in super::super) kept: KeptRecords,
     pub(in super::super) cursor: Offset,
     /// Finished ranges. Only those above the cursor count.
     pub(in super::super) done: Ranges,
@@ -71,14 +78,14 @@ impl NewTenant {
     }
 
     fn to_group(&self) -> Group {
-        let (unfinished, chains) = self.records.0.iter().copied().unzip();
+        let (unfinished, chains) = self.kept.records.iter().copied().unzip();
         let ahead: VecDeque<_> = self.done.iter().filter(|(_, to)| *to > self.cursor).collect();
         let finished_below = ahead.back().map_or(Offset::ZERO, |it| it.1).max(self.finished_below);
         let part =
             TenantPart { name: Some(self.name.clone()), chains, ahead, ..TenantPart::default() };
         Group {
             unfinished,
-            bytes: self.records.1,
+            bytes: self.kept.bytes,
             finished_below,
             tenant: Some(Box::new(part)),
             ..Group::new(self.hash, NIL, self.cursor)
@@ -151,7 +158,9 @@ impl Cursors {
     pub(in super::super) fn add_tenant(&mut self, new: &NewTenant, now: Nanos) -> u32 {
         let mut group = new.to_group();
         let needed = group.bytes_needed(None);
-        group.tenant.iter_mut().for_each(|part| part.bytes_max = needed);
+        if let Some(part) = &mut group.tenant {
+            part.bytes_max = needed;
+        }
         group.pace.start(now);
         self.insert(group)
     }
@@ -161,18 +170,18 @@ impl Cursors {
         &mut self,
         index: u32,
         cursor: Offset,
-        kept: (Vec<(Offset, u32)>, u64),
+        kept: KeptRecords,
     ) {
         self.unlist(index);
         let (done, group) = (self.tenant_progress(index).done, &mut self.groups[index as usize]);
         let before = group.held();
         let Some(part) = &mut group.tenant else { return };
         group.cursor = group.cursor.min(cursor);
-        (group.unfinished, part.chains) = kept.0.into_iter().unzip();
+        (group.unfinished, part.chains) = kept.records.into_iter().unzip();
         part.ahead = done.iter().filter(|(_, to)| *to > group.cursor).collect();
         group.finished_below =
             part.ahead.back().map_or(Offset::ZERO, |it| it.1).max(group.finished_below);
-        group.bytes = kept.1;
+        group.bytes = kept.bytes;
         self.held = self.held.minus(before).plus(group.held());
         self.list(index);
     }
@@ -196,7 +205,9 @@ impl Cursors {
 
     /// It takes effect with the tenant's next [limits](Self::limit_tenant).
     pub(in super::super) fn set_loan(&mut self, index: u32, loan: Loan) {
-        self.groups[index as usize].tenant.iter_mut().for_each(|part| part.loan = loan);
+        if let Some(part) = &mut self.groups[index as usize].tenant {
+            part.loan = loan;
+        }
     }
 
     /// No finished record of the tenant is at or above this offset.
@@ -244,17 +255,20 @@ impl Cursors {
     /// A group that is finished below `end` can rejoin only if the cursor of its tenant has passed that. Returns
     /// whether these tenants' cursors have, and makes them cover the group's records.
     pub(in super::super) fn cover_in_tenants(&mut self, tenants: &[u32], end: Offset) -> bool {
-        // What a tenant has finished beyond the fetch position may seem to include records of the group.
+        // After a claim, a tenant can have finished ranges above the fetch position. Those ignore the groups that have
+        // their own cursors, so they may span unfinished records of this group, which would be skipped once it rejoins.
         let has_passed = |index: &u32| {
             (end..=self.position).contains(&self.cursor(*index))
                 && !self.get(*index).is_finished_above(self.position)
         };
-        let have_passed = tenants.iter().all(has_passed);
-        for index in tenants.iter().filter(|_| have_passed) {
+        if !tenants.iter().all(has_passed) {
+            return false;
+        }
+        for index in tenants {
             let group = &mut self.groups[*index as usize];
             group.finished_below = group.finished_below.max(end);
         }
-        have_passed
+        true
     }
 }
 

@@ -58,12 +58,15 @@ fn of_many_groups_a_fast_one_waits_for_a_slower_one_until_that_has_room_or_is_st
     let mut cursors = Cursors::default();
     // Group 0 is short, and the others are full. Each has taken 100 ns for its first record.
     for (index, records) in [(0, 2), (1, 8), (2, 8), (3, 8)] {
-        cursors.add(
-            (0, 0),
-            ((0..records).map(Offset::new).collect(), 0),
-            (Offset::new(50), &Arc::default()),
-            0,
-        );
+        let group = NewGroup {
+            hash: 0,
+            chain: 0,
+            unfinished: (0..records).map(Offset::new).collect(),
+            bytes: 0,
+            cursor: Offset::new(50),
+            finished_before: Arc::default(),
+        };
+        cursors.add(group, 0);
         finish(&mut cursors, index, 0, 100);
     }
     // The claim's reader finds a record of each at offset 50, when none has room.

@@ -95,7 +95,9 @@ impl Chains {
             Some(chain) => tenants.of(chain),
             None => tenants.find_or_add(turn.group()),
         };
-        chain.into_iter().for_each(|chain| tenants.forget_failure(chain));
+        if let Some(chain) = chain {
+            tenants.forget_failure(chain);
+        }
         if let Some(outage) = &mut tenants.outage
             && tenants.probed.take() == Some(id)
         {

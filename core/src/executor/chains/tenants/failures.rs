@@ -19,7 +19,9 @@ impl Chains {
         let tenants = self.tenants.as_mut()?;
         tenants.advance(self.time.observe(now));
         let ((id, _), rules) = (*tenants.running.get(&turn)?, tenants.options.breaker?);
-        tenants.failed.extend((!turn.is_redrive()).then(|| self.turns.chain(turn.index)));
+        if !turn.is_redrive() {
+            tenants.failed.insert(self.turns.chain(turn.index));
+        }
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
         tenant.circuit.failed(failure, rules, tenants.now);

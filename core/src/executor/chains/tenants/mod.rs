@@ -393,8 +393,12 @@ impl Tenants {
         let timer = is_timed.then_some(wake_at);
         let before = std::mem::replace(&mut tenant.timer, timer);
         if before != timer {
-            before.inspect(|at| _ = self.timers.remove(&(*at, id)));
-            self.timers.extend(timer.map(|at| (at, id)));
+            if let Some(at) = before {
+                self.timers.remove(&(at, id));
+            }
+            if let Some(at) = timer {
+                self.timers.insert((at, id));
+            }
         }
         if is_idle && !is_timed {
             self.ids.remove(&std::mem::take(tenant).name);

@@ -72,9 +72,15 @@ pub(super) fn seek(server: &Server, args: &SeekArgs, out: Output) -> Result<(), 
     }
     // With the resolved time, so that the command does what the table shows.
     let mut again = format!("seek --to {to}");
-    again.extend(log.iter().map(|log| format!(" --log={}", shell_word(log))));
-    again.extend(partition.map(|number| format!(" --partition {number}")));
-    again.extend(forget.then_some(" --forget"));
+    if let Some(log) = log {
+        again.push_str(&format!(" --log={}", shell_word(log)));
+    }
+    if let Some(number) = partition {
+        again.push_str(&format!(" --partition {number}"));
+    }
+    if forget {
+        again.push_str(" --forget");
+    }
     let moved = rows.iter().filter(|row| row["moved"] == true).count();
     let result = match execute {
         true => format!("moved {moved} of {} partitions to {to}", rows.len()),

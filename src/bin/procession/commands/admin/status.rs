@@ -84,15 +84,21 @@ fn summary(view: &Value) -> String {
         groups.join(", ")
     )];
     for (label, field) in [("warning", "warning"), ("circuit breaker", "circuit_error")] {
-        lines.extend(view[field].is_string().then(|| format!("{label}: {}", text(&view[field]))));
+        if view[field].is_string() {
+            lines.push(format!("{label}: {}", text(&view[field])));
+        }
     }
     for (label, field) in [("paused keys", "paused_groups"), ("paused tenants", "paused_tenants")] {
         let names: Vec<_> = items(&view[field]).iter().map(key_name).collect();
-        lines.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
+        if !names.is_empty() {
+            lines.push(format!("{label}: {}", names.join(", ")));
+        }
     }
     let stored = items(&view["controls"]).iter().filter(|it| it["kind"] == "limit_tenant");
     let names = Vec::from_iter(stored.map(|it| key_name(&it["name"]))).join(", ");
-    lines.extend((!names.is_empty()).then(|| format!("tenants with stored limits: {names}")));
+    if !names.is_empty() {
+        lines.push(format!("tenants with stored limits: {names}"));
+    }
     lines.join("\n") + "\n"
 }
 
@@ -130,7 +136,9 @@ fn partitions(view: &Value) -> String {
             .into_iter()
             .filter(|flag| it[*flag] == true)
             .collect();
-        notes.extend((it["known"] == false).then_some("its owner did not answer"));
+        if it["known"] == false {
+            notes.push("its owner did not answer");
+        }
         let [log, number, owner, committed, lag] =
             ["log", "partition", "owner", "committed", "lag"].map(|field| text(&it[field]));
         table.row(

@@ -104,12 +104,20 @@ async fn consume(
 
     let (handle, running, called) = (consumer.handle(), commands.clone(), endpoint.clone());
     let shut_down = move || {
-        running.iter().for_each(|all| all.begin_shutdown());
-        called.iter().for_each(|it| it.begin_shutdown());
+        if let Some(all) = &running {
+            all.begin_shutdown();
+        }
+        if let Some(endpoint) = &called {
+            endpoint.begin_shutdown();
+        }
         handle.request_shutdown();
     };
     let running = commands.clone();
-    stop::on_signal(shut_down.clone(), move || running.iter().for_each(|all| all.stop()))?;
+    stop::on_signal(shut_down.clone(), move || {
+        if let Some(all) = &running {
+            all.stop();
+        }
+    })?;
 
     let result = match push {
         Some(push) => push.run(consumer).await,

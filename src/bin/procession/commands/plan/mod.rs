@@ -65,19 +65,19 @@ fn text(plan: &Plan) -> String {
             plan.serial_rate, plan.capacity, plan.partitions
         ),
     ];
-    lines.extend(plan.headroom_percent.map(|percent| {
-        format!(
+    if let Some(percent) = plan.headroom_percent {
+        lines.push(format!(
             "Headroom     {} % {} the peak rate",
             percent.abs(),
             if percent < 0.0 { "below" } else { "above" }
-        )
-    }));
-    lines.extend(plan.threads.as_ref().map(|threads| {
-        format!(
+        ));
+    }
+    if let Some(threads) = &plan.threads {
+        lines.push(format!(
             "Threads      {} by partitions x keys per partition x 1.5, but {} by 4 x cores",
             threads.by_groups, threads.by_cores
-        )
-    }));
+        ));
+    }
     for (title, items) in [("Warnings", &plan.warnings), ("Assumptions", &plan.assumptions)] {
         if !items.is_empty() {
             lines.push(format!("\n{title}:"));

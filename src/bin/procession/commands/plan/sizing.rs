@@ -149,18 +149,21 @@ impl Workload {
             "A turn handles one record in {} ms, however many run at once. Retries are not counted.",
             self.service_ms
         )];
-        list.extend(self.rate.map(|rate| {
-            format!(
+        if let Some(rate) = self.rate {
+            list.push(format!(
                 "The peak of {rate} records/s lasts, and capacity should be {MARGIN} times that."
-            )
-        }));
+            ));
+        }
         list.push(match self.groups {
             Some(groups) => format!("{groups} keys are active at once."),
             None => "There are more active keys than turns (--keys).".to_owned(),
         });
-        list.extend(self.wait_ms.map(|wait_ms| {
-            format!("Each must get a turn within {wait_ms} ms, on {} cores.", self.cores)
-        }));
+        if let Some(wait_ms) = self.wait_ms {
+            list.push(format!(
+                "Each must get a turn within {wait_ms} ms, on {} cores.",
+                self.cores
+            ));
+        }
         list.push(match round(self.skew * 100.0) {
             0.0 => "Records are spread evenly over keys and partitions (--skew).".to_owned(),
             share => {

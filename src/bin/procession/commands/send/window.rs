@@ -75,7 +75,9 @@ pub(super) async fn send(mut rows: Rows, producer: &Producer) -> Result<Outcome,
                 match result {
                     Ok(_) => {
                         outcome.sent += 1;
-                        failed.iter_mut().for_each(|failed| failed.add_stored(line));
+                        if let Some(failed) = &mut failed {
+                            failed.add_stored(line);
+                        }
                     }
                     Err(error) => {
                         failed
