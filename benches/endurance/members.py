@@ -7,8 +7,8 @@ from collections import Counter
 from pathlib import Path
 from statistics import fmean
 
-from backends import Backend
 from order import OrderCheck, Violation
+from stores import Backend
 
 # The short-lived member runs for the last third of each period.
 PERIOD_S = 120
