@@ -38,7 +38,8 @@ pub(crate) const SOURCE_FIELD: &str = "\"source\":";
 pub(crate) const STATE_FIELD: &str = "\"state\":";
 pub(crate) const STATE_AGE_FIELD: &str = "\"stateage\":";
 
-#[cfg(all(test, unix, not(feature = "dynamic-linking")))]
+#[cfg(test)]
+#[cfg(all(unix, not(feature = "dynamic-linking")))]
 mod tests {
     use std::process::Command;
 
