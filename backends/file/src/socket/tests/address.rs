@@ -79,8 +79,8 @@ fn the_socket_is_writable_only_for_those_who_may_write_the_log() {
 fn a_copy_or_backup_never_reaches_the_primary_of_the_original() {
     let (parent, log) = open();
     outcome(append(&log, 0)).unwrap();
-    let script =
-        "cp -r log copy && mkdir unpacked && tar cf log.tar log; tar xf log.tar -C unpacked";
+    // Both fail if the log renames its spare segment meanwhile, and copy the rest.
+    let script = "cp -r log copy; tar cf log.tar log; mkdir unpacked && tar xf log.tar -C unpacked";
     let copied = Command::new("sh").args(["-c", script]).current_dir(&parent).output().unwrap();
     assert!(copied.status.success(), "{copied:?}");
     block_on(log.backup(parent.path().join("backup"))).unwrap();
