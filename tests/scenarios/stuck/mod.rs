@@ -43,8 +43,9 @@ fn restarts_repeat_only_after_a_change_and_then_in_order() {
 fn seeds_that_found_faults_pass() {
     // Postponed keys hide a tenant's stall, or take the probes of a consumer or a tenant. Probes hide the stall of a
     // partition. Many small tenants beside a larger one. Isolated groups leave a partition little room. A breaker
-    // that closes too soon. Long keys in a tenant, under a size limit.
-    for seed in [740, 717, 1903, 1284, 1372, 2828, 1433, 2100] {
+    // that closes too soon. Long keys in a tenant, under a size limit. Probes repeat the keys that an isolation has
+    // left in the log.
+    for seed in [740, 717, 1903, 1284, 1372, 2828, 1433, 2100, 2877, 4005] {
         assert_eq!(driver::run(&draw::stuck(seed)).fault, None, "seed {seed}");
     }
     // Turns that crash-loop detection delays exceed a rate. Postponed tenants take the loans of others. Keys

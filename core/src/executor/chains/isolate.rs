@@ -192,6 +192,9 @@ impl Chains {
     fn drop_all(&mut self, chain: u32, not_before: Nanos, now: Nanos) -> Option<Budget> {
         let free_at = self.stop(chain).max(not_before);
         let it = self.groups.get_mut(chain);
+        if let Some(tenants) = &mut self.tenants {
+            tenants.keep_failure(chain, it.key().as_ref());
+        }
         let live = self.claims.live_mut(it.slot)?;
         let first = live.entries.first(std::mem::replace(&mut it.tail, NIL));
         self.loading.remove(&(it.slot, live.window.offset(first)));

@@ -19,7 +19,7 @@ use super::entries::NIL;
 use super::ready::{Ready, Work};
 use super::timers::Nanos;
 use crate::executor::{Circuit, TenantLimits, TenantOptions, TenantState, Turn, TurnId};
-use crate::types::{GroupKey, Offset, TenantRule};
+use crate::types::{GroupCursor, GroupKey, Offset, TenantRule};
 
 /// The rank of a tenant that waits for a shared probe. They come last, in rotation.
 const PROBING: Usage = Usage::MAX;
@@ -80,6 +80,9 @@ struct Tenant {
     /// When its last pause, postponement or outage ended.
     resumed_at: Option<Nanos>,
     chains: usize,
+    /// The hashes of its groups that have failed and then lost their chain to a rewind. Empty unless its circuit
+    /// breaker is open.
+    failed_in_log: HashSet<u64>,
     ready: Ready,
     /// Turns of the redrive executor that wait for its limits.
     redrives: VecDeque<Turn>,
@@ -191,7 +194,22 @@ impl Tenants {
         if self.of(chain) == NIL {
             let id = self.find_or_add(key);
             self.of_chain[chain as usize] = id;
-            self.all[id as usize].chains += 1;
+            let Tenant { chains, failed_in_log, .. } = &mut self.all[id as usize];
+            *chains += 1;
+            if !failed_in_log.is_empty() && failed_in_log.remove(&hash_of(key)) {
+                self.failed.insert(chain);
+            }
+        }
+    }
+
+    /// The chain is about to leave all its records in the log. If it has failed, its group must not count as untried
+    /// when it is read again: the search for a healthy group would spend another probe on it.
+    pub(super) fn keep_failure(&mut self, chain: u32, key: Option<&GroupKey>) {
+        if self.failed.contains(&chain) {
+            let tenant = &mut self.all[self.of_chain[chain as usize] as usize];
+            if tenant.circuit.is_open() {
+                tenant.failed_in_log.insert(hash_of(key));
+            }
         }
     }
 
@@ -360,6 +378,9 @@ impl Tenants {
     fn update(&mut self, id: u32) {
         let not_before = self.not_before(&self.all[id as usize]);
         let (tenant, may_start) = (&mut self.all[id as usize], not_before <= self.now);
+        if tenant.failed_in_log.capacity() > 0 && !tenant.circuit.is_open() {
+            tenant.failed_in_log = HashSet::new();
+        }
         // Records that are given up need no worker, so no limit applies to them.
         let gives_up = !tenant.is_paused && self.now < tenant.circuit.gives_up_until();
         let counted = if may_start || gives_up { tenant.ready.records() } else { 0 };
@@ -405,6 +426,10 @@ impl Tenants {
             self.free.push(id);
         }
     }
+}
+
+fn hash_of(key: Option<&GroupKey>) -> u64 {
+    GroupCursor::hash(key.map(AsRef::as_ref))
 }
 
 impl Tenant {
