@@ -40,12 +40,15 @@ impl Logs {
             return Ok(Self { source: source.into(), parked: parked.into() });
         }
         let log = |name| {
-            FileLog::open(format!("{location}/{name}"))
+            let options = FileLog::open(format!("{location}/{name}"))
                 .segment_bytes(SEGMENT_BYTES)
                 .record_bytes_max(64 << 10)
                 .groups_max(10_000)
-                .retain_for(retention)
-                .shared()
+                .retain_for(retention);
+            // Elsewhere a log cannot be shared, so a second member is refused.
+            #[cfg(unix)]
+            let options = options.shared();
+            options
         };
         Ok(Self { source: log("source").await?.into(), parked: log("parked").await?.into() })
     }
