@@ -28,13 +28,15 @@ const TOTAL: usize = GROUPS * EACH * COUNTS.len();
 struct Site {
     folder: TempDir,
     log: FileLog,
+    /// The least length of a payload.
+    digits: usize,
 }
 
 impl Site {
     fn new(configure: impl Fn(OpenOptions) -> OpenOptions) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let log = configure(Self::options(&folder, "log")).open_blocking().unwrap();
-        Self { folder, log }
+        Self { folder, log, digits: 1 }
     }
 
     fn options(folder: &TempDir, name: &str) -> OpenOptions {
@@ -44,16 +46,13 @@ impl Site {
 
     fn reopen(self) -> Self {
         block_on(self.log.close()).unwrap();
-        Self {
-            log: Self::options(&self.folder, "log").open_blocking().unwrap(),
-            folder: self.folder,
-        }
+        Self { log: Self::options(&self.folder, "log").open_blocking().unwrap(), ..self }
     }
 
     async fn send(&self, groups: Range<usize>, numbers: Range<usize>) {
         let producer = self.log.producer();
-        let records = numbers
-            .flat_map(|n| groups.clone().map(move |g| Record::new(format!("g{g}"), n.to_string())));
+        let record = |g, n| Record::new(format!("g{g}"), format!("{n:00$}", self.digits));
+        let records = numbers.flat_map(|n| groups.clone().map(move |g| record(g, n)));
         try_join_all(records.map(|record| producer.send(record)).collect::<Vec<_>>())
             .await
             .unwrap();
@@ -229,7 +228,8 @@ fn a_parked_group_stays_parked_across_resizes_and_is_redriven_in_order() {
 
 #[test]
 fn retention_waits_for_a_stopped_subscription_and_then_frees_the_retired_partitions() {
-    let site = Site::new(|it| it.retain_bytes(0));
+    // The records after the last resize must fill a segment, because retention keeps the active one.
+    let site = Site { digits: 128, ..Site::new(|it| it.retain_bytes(0)) };
     let (running, stopped) = (Ledger::default(), Ledger::default());
     consume_to_end(site.log.subscribe("stopped"), &stopped);
     run_during(
