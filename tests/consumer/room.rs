@@ -106,7 +106,7 @@ fn groups_that_fill_the_progress_are_parked_if_somebody_said_where() {
     assert_eq!(parks.records_parked + parks.groups_blocked as u64, 1_000);
 }
 
-/// What a minute comes to in which every second group fails for good, one place being there to run.
+/// What a minute comes to in which every second group fails permanently, one place being there to run.
 fn crowded(build: impl Fn(ConsumerBuilder) -> ConsumerBuilder) -> Summary {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
     let store = narrow(Arc::default());

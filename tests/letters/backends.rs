@@ -1,5 +1,5 @@
 //! Each policy on each backend that needs no server, over runs that each open and close what they use:
-//! who fails for good holds nobody else up, and nothing of its group is lost or overtakes.
+//! who fails permanently holds nobody else up, and nothing of its group is lost or overtakes.
 //!
 //! The other modules cover the details, under a virtual clock.
 
@@ -71,7 +71,7 @@ impl Storage {
         })
     }
 
-    /// To the end of what is there. The second record of group a fails for good, and not before
+    /// To the end of what is there. The second record of group a fails permanently, and not before
     /// `others` records of other groups are done: if these waited for it, its turn would time out.
     fn fail(&self, policy: fn(Arc<dyn Log>) -> Policy, others: usize) -> Came {
         self.run(policy, Some(others))

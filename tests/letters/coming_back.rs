@@ -214,7 +214,7 @@ fn attempts_add_up_however_often_a_letter_comes_back() {
 }
 
 /// Goal: a group that comes back is shut until it is home, whatever becomes of a turn that was open. Method:
-/// its open turn fails for good while the letters before it are ordered back.
+/// its open turn fails permanently while the letters before it are ordered back.
 #[test]
 fn a_record_that_fails_while_its_group_comes_back_becomes_a_letter_behind_the_others() {
     let (shop, dead) = (Shop::new(&["a:0"]), MemoryLog::new(1));

@@ -1,4 +1,4 @@
-//! What becomes of a record that fails for good, and of its group.
+//! What becomes of a record that fails permanently, and of its group.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `failures`: what records that fail for good cost the others, and what their way back costs.
+//! `failures`: what records that fail permanently cost the others, and what their way back costs.
 
 mod back;
 mod beside;
@@ -18,7 +18,7 @@ use crate::filled::{self, Fill, Groups};
 use crate::keys;
 use crate::report::{Bar, choose};
 
-/// Runs a consumer whose handler refuses some records for good, beside one that refuses none.
+/// Runs a consumer whose handler refuses some records permanently, beside one that refuses none.
 ///
 /// beside: one in a hundred records becomes a dead letter, or one in a hundred groups is parked at its
 /// first record, and the time of the others is taken. back: every record is parked and then ordered back,

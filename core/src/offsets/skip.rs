@@ -189,7 +189,7 @@ impl SkipRequest {
         isolated: &IsolatedProgress,
         key: Option<&GroupKey>,
     ) -> Result<(), Error> {
-        let group = GroupCursor::hash(key.map(AsRef::as_ref));
+        let group = GroupCursor::hash_of(key);
         let Some(cursor) = isolated.cursors.iter().find(|it| it.group == group) else {
             return Ok(());
         };

@@ -80,6 +80,10 @@ impl GroupCursor {
     pub fn hash(key: Option<&[u8]>) -> u64 {
         SipHasher13::new_with_keys(0, key.is_none().into()).hash(key.unwrap_or_default())
     }
+
+    pub(crate) fn hash_of(key: Option<&GroupKey>) -> u64 {
+        Self::hash(key.map(AsRef::as_ref))
+    }
 }
 
 impl IsolatedProgress {
@@ -150,7 +154,7 @@ impl IsolatedProgress {
     }
 
     fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
-        let group = GroupCursor::hash(key.map(AsRef::as_ref));
+        let group = GroupCursor::hash_of(key);
         self.cursors.binary_search_by_key(&group, |cursor| cursor.group).ok()
     }
 

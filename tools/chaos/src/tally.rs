@@ -23,7 +23,7 @@ pub(crate) struct Tally {
     pub(crate) cancelled: u64,
     /// Partitions given up in order, to be taken by another member.
     pub(crate) handoffs: u64,
-    /// Records that failed for good, or followed one, into the log of letters.
+    /// Records that failed permanently, or followed one, into the log of letters.
     pub(crate) removed: u64,
     /// Times that one came back from there.
     pub(crate) redriven: u64,
@@ -150,7 +150,7 @@ impl Tally {
         self.replays.values().copied().max().unwrap_or(0)
     }
 
-    /// Records that failed for good and never came back to a good end.
+    /// Records that failed permanently and never came back to a good end.
     pub(crate) fn away(&self) -> u64 {
         self.away.len() as u64
     }

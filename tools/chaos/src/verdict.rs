@@ -79,7 +79,7 @@ impl Verdict {
             ("handoff", self.sum(|judged| judged.tally.handoffs)),
             ("retry", self.sum(|judged| judged.tally.retries)),
             ("panic", self.sum(|judged| judged.tally.panics)),
-            ("record that failed for good", self.sum(|judged| judged.tally.removed)),
+            ("record that failed permanently", self.sum(|judged| judged.tally.removed)),
             ("record that came back", self.sum(|judged| judged.tally.redriven)),
         ];
         let needed = needed.into_iter().chain(self.done.needed.iter().copied());

@@ -70,7 +70,7 @@ fn killed_stopped_and_starved_processes_keep_order_and_lose_nothing() {
         assert!(run.count(name) > 0, "not one of {name}: no evidence");
     }
     for name in ["removed", "redriven"] {
-        assert!(run.count(name) > 0, "not one of {name}: nothing failed for good");
+        assert!(run.count(name) > 0, "not one of {name}: nothing failed permanently");
     }
     for name in ["lost", "reordered", "overlaps", "anomalies", "failures", "missing", "unseen"] {
         assert_eq!(run.count(name), 0, "{name}");

@@ -1,4 +1,4 @@
-//! Goal: what fails for good waits in a topic, whoever owns its partition, and comes back in order.
+//! Goal: what fails permanently waits in a topic, whoever owns its partition, and comes back in order.
 //! Method: one group fails at its first record until it is mended, beside others that do not.
 
 use std::future::{Ready, ready};

@@ -146,7 +146,7 @@ impl Chains {
     /// The chain of a group that was isolated before the claim, if this is its first record since.
     #[inline]
     fn resolve(&mut self, slot: u32, key: Option<&GroupKey>) -> Option<u32> {
-        let hash = || GroupCursor::hash(key.map(AsRef::as_ref));
+        let hash = || GroupCursor::hash_of(key);
         let index = self.claims.live(slot)?.cursors.find_unresolved(hash)?;
         let chain = self.find_or_add_empty(slot, key);
         self.claims.live_mut(slot)?.cursors.resolve(index, chain);

@@ -12,7 +12,7 @@ impl Chains {
             return Some(explain);
         }
         let live = self.claims.live(self.claims.find(scope.partition)?)?;
-        let hash = || GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
+        let hash = || GroupCursor::hash_of(scope.key.as_ref());
         if let Some(index) = live.cursors.find_unresolved(hash) {
             return self.explain_unread(live, index, GroupState::Loading);
         }

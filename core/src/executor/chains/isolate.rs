@@ -108,7 +108,7 @@ impl Chains {
         let entries = || live.entries.ring(it.tail, it.len);
         let unfinished = entries().map(|entry| live.window.offset(entry)).collect();
         let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
-        let hash = GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
+        let hash = GroupCursor::hash_of(scope.key.as_ref());
         let finished_before = Arc::clone(finished_before);
         let index = live
             .cursors

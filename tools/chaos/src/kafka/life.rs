@@ -51,7 +51,7 @@ pub(crate) struct Life {
     number: u64,
     #[arg(long)]
     seed: u64,
-    /// Its handlers are mended: nothing fails for good.
+    /// Its handlers are mended: nothing fails permanently.
     #[arg(long)]
     calm: bool,
     #[arg(long)]
@@ -69,7 +69,7 @@ pub(crate) fn live(life: &Life) -> Result<(), BoxError> {
     match Participant::named(&life.participant) {
         Some(Participant::Member(role)) => consume(life, role, &recorder, &ending)?,
         Some(Participant::Producer(topic)) => produce(life, topic, &recorder, &ending),
-        None => fail(format_args!("nobody is called \"{}\"", life.participant)),
+        None => fail(format_args!("no participant has the name \"{}\"", life.participant)),
     }
     recorder.flush()?;
     say("ended");
@@ -145,7 +145,7 @@ fn consume(
     });
     match block_on(run) {
         Ok(()) => Ok(()),
-        // Failures for good are part of the plan.
+        // Permanent failures are part of the plan.
         Err(error) if error.kind() == ErrorKind::Exhausted => Ok(()),
         // It had little time for its last commit and its good-bye, and the group was busy: what it did
         // not commit runs again.

@@ -119,7 +119,7 @@ struct Run<'a> {
     /// What its topics and subscriptions are called.
     name: String,
     broker: Broker,
-    /// What failed for good.
+    /// What failed permanently.
     letters: Letters,
     supervisor: Supervisor,
 }
@@ -189,7 +189,7 @@ impl<'a> Run<'a> {
         self.judge(faults, needed)
     }
 
-    /// Nothing is sent, and nobody comes or goes: everything is handled, and what failed for good comes
+    /// Nothing is sent, and nobody comes or goes: everything is handled, and what failed permanently comes
     /// back to handlers that are mended.
     fn calm(&self) -> Result<(), BoxError> {
         let until = Instant::now() + CALM_PATIENCE;

@@ -72,7 +72,7 @@ impl Topic {
     }
 }
 
-/// The topic of what failed for good, whatever topic and subscription it is of.
+/// The topic of what failed permanently, whatever topic and subscription it is of.
 pub(super) fn letters_of(run: &str) -> String {
     format!("{run}-letters")
 }

@@ -75,7 +75,7 @@ pub(crate) struct Handler {
     pub(crate) slow: Duration,
     /// How long a record of [`LAGGING`] takes.
     pub(crate) lagging: Duration,
-    /// So many turns in ten thousand fail for good.
+    /// So many turns in ten thousand fail permanently.
     pub(crate) bad: u32,
     /// The planted bug: effects are left to tasks of this runtime.
     pub(crate) leaves_effects: Option<tokio::runtime::Handle>,
@@ -115,7 +115,7 @@ impl Handler {
             Behaviour::Fails => return Err(Failure::transient("planned to fail")),
             Behaviour::Postpones => return Err(Failure::postpone(Duration::from_millis(20))),
             Behaviour::FailsPermanently => {
-                return Err(Failure::permanent("planned to fail for good"));
+                return Err(Failure::permanent("planned to fail permanently"));
             }
             Behaviour::Panics => std::panic::panic_any(PLANNED),
         }

@@ -1,4 +1,4 @@
-//! Records that fail for good: another policy in each life, and a person who orders everything back.
+//! Records that fail permanently: another policy in each life, and a person who orders everything back.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use procession_core::{Class, ConsumerBuilder, Error, ErrorKind, Letters, Log, Po
 
 use super::Kind;
 
-/// What becomes of a record that fails for good.
+/// What becomes of a record that fails permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PolicyPlan {
     Park,
@@ -36,7 +36,7 @@ impl PolicyPlan {
         }
     }
 
-    /// Of ten thousand turns so many fail for good. Under one policy each of them ends a run.
+    /// Of ten thousand turns so many fail permanently. Under one policy each of them ends a run.
     pub(crate) const fn share(self) -> u32 {
         match self {
             Self::Stop => 5,

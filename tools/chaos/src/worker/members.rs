@@ -154,7 +154,7 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
     };
     let (alive, gone) = oneshot::channel::<()>();
     let thread = thread::spawn(move || {
-        // The plan has failures for good; nothing else ends a run.
+        // The plan has permanent failures; nothing else ends a run.
         match block_on(select(run, gone)) {
             Either::Left((Err(error), _)) if error.kind() != ErrorKind::Exhausted => {
                 fail(format_args!("a run of \"{}\": {error}", kind.name()))

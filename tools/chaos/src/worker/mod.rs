@@ -62,7 +62,7 @@ pub(crate) struct Life {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) log: FileLog,
-    /// What failed for good.
+    /// What failed permanently.
     pub(crate) letters: FileLog,
     pub(crate) recorder: Recorder,
     pub(crate) life: Life,

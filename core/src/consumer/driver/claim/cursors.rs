@@ -215,9 +215,7 @@ async fn witnesses_match(
     cursors: &[GroupCursor],
 ) -> Result<bool, Error> {
     let witnesses = cursors.iter().filter_map(|cursor| cursor.witness).collect();
-    let hash = |stored: &Stored| {
-        GroupCursor::hash(engine.config.rekeyed(&stored.record).key().map(AsRef::as_ref))
-    };
+    let hash = |stored: &Stored| GroupCursor::hash_of(engine.config.rekeyed(&stored.record).key());
     let (hashes, _) =
         read_offsets(&*engine.log(partition), partition.partition, &witnesses, hash).await?;
     let found = |cursor: &GroupCursor| hashes.get(&cursor.witness?);

@@ -196,7 +196,7 @@ impl Tenants {
             self.of_chain[chain as usize] = id;
             let Tenant { chains, failed_in_log, .. } = &mut self.all[id as usize];
             *chains += 1;
-            if !failed_in_log.is_empty() && failed_in_log.remove(&hash_of(key)) {
+            if !failed_in_log.is_empty() && failed_in_log.remove(&GroupCursor::hash_of(key)) {
                 self.failed.insert(chain);
             }
         }
@@ -206,9 +206,10 @@ impl Tenants {
     /// when it is read again: the search for a healthy group would spend another probe on it.
     pub(super) fn keep_failure(&mut self, chain: u32, key: Option<&GroupKey>) {
         if self.failed.contains(&chain) {
-            let tenant = &mut self.all[self.of_chain[chain as usize] as usize];
+            let id = self.of(chain);
+            let tenant = &mut self.all[id as usize];
             if tenant.circuit.is_open() {
-                tenant.failed_in_log.insert(hash_of(key));
+                tenant.failed_in_log.insert(GroupCursor::hash_of(key));
             }
         }
     }
@@ -426,10 +427,6 @@ impl Tenants {
             self.free.push(id);
         }
     }
-}
-
-fn hash_of(key: Option<&GroupKey>) -> u64 {
-    GroupCursor::hash(key.map(AsRef::as_ref))
 }
 
 impl Tenant {
