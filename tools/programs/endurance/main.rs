@@ -143,10 +143,11 @@ async fn prune<DB: Database>(
 
 /// Prints the sum over the partitions of both subscriptions.
 async fn report_commits(log: &AnyLog) -> Result<(), BoxError> {
+    // On Kafka, each has a client of its own.
+    let subscriptions = [ORDERS, REMINDERS].map(|name| log.offsets(name));
     loop {
         let mut bytes = 0;
-        for subscription in [ORDERS, REMINDERS] {
-            let offsets = log.offsets(subscription);
+        for offsets in &subscriptions {
             for partition in 0..log.info().partitions.get() {
                 let progress = offsets.progress(Partition::new(partition)).await?;
                 bytes += progress.map_or(0, |it| it.to_bytes().len());
