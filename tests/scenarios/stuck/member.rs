@@ -11,6 +11,7 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 use procession_sim::Machine;
+use procession_testkit::hooked::{Call, Hooked};
 
 use super::case::{
     Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting, TenantFunction,
@@ -21,6 +22,10 @@ use crate::history::Fault;
 const SUBSCRIPTION: &str = "webhooks";
 /// About what fits into Kafka's commit metadata.
 const KAFKA_PROGRESS_BYTES: usize = 3_000;
+/// With this many stuck keys, each read and commit takes `LARGE_CALL`. Keys share the calls that they wait for, so with
+/// instant calls each key would get its own, and one case would take hours.
+const LARGE_KEYS: usize = 20_000;
+const LARGE_CALL: Duration = Duration::from_millis(5);
 
 pub(super) struct Logs {
     pub(super) source: Arc<dyn Log>,
@@ -40,13 +45,23 @@ impl Logs {
             builder.clock(move || runtime.wall()).build().expect("at least one partition")
         };
         let source = open(case.partitions);
+        let (log, runtime, is_large) =
+            (source.clone(), Arc::clone(runtime), case.stuck_keys() >= LARGE_KEYS);
+        let subscribe = move || {
+            if !is_large {
+                return log.subscribe(SUBSCRIPTION);
+            }
+            let store = Hooked::new(log.store()).delay(Call::Commit, &runtime, LARGE_CALL);
+            let slow = Hooked::new(log.clone()).delay(Call::Read, &runtime, LARGE_CALL);
+            ConsumerBuilder::new(SUBSCRIPTION, slow, store).membership(log.membership())
+        };
         Self {
             source: Arc::new(source.clone()),
             file: None,
             offsets: source.offsets(SUBSCRIPTION),
             parked: open(2),
             overflow: open(2),
-            subscribe: Box::new(move || source.subscribe(SUBSCRIPTION)),
+            subscribe: Box::new(subscribe),
         }
     }
 
