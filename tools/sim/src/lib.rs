@@ -20,7 +20,7 @@
 //! | Clock and timers | A counter, so nothing waits |
 //! | Tasks | A list, from which the seed picks the next woken task |
 //! | The log's threads | [`procession_file::Steps`], one unit of work at a time |
-//! | Members | Real consumers, with local membership or a coordinator with sessions |
+//! | Members | Real consumers, with local membership, or with leases at a simulated coordinator |
 
 mod bug;
 mod clock;

@@ -12,7 +12,7 @@ use procession_file::{Crew, FileLog, Steps};
 use procession_ordercheck::Member;
 
 use crate::bug::Planted;
-use crate::coordinator::{Coordinator, Joining};
+use crate::coordinator::Leases;
 use crate::plan::PolicyPlan;
 use crate::producer::send_all;
 use crate::reads::UnreliableReads;
@@ -25,9 +25,9 @@ use crate::world::World;
 pub(crate) struct Node {
     pub(crate) log: FileLog,
     pub(crate) steps: Steps,
-    /// Where records go that failed for good.
+    /// Where records go that failed permanently.
     pub(crate) letters: Option<(FileLog, Steps)>,
-    pub(crate) coordinators: Vec<Coordinator>,
+    pub(crate) coordinators: Vec<Leases>,
     /// Replaces the log's own membership for consumers that read through a wrapper.
     membership: LocalMembership,
     pub(crate) life: Life,
@@ -45,7 +45,7 @@ pub(crate) struct Running {
 /// The folder of the log.
 pub(crate) const FOLDER: &str = "/log";
 
-/// The folder of what failed for good.
+/// The folder of what failed permanently.
 const LETTERS: &str = "/letters";
 
 pub(crate) fn subscription(index: usize) -> Arc<str> {
@@ -90,11 +90,8 @@ impl Node {
         }
         let mut coordinators = Vec::new();
         if world.plan.coordinated {
-            for _ in 0..world.plan.subscriptions {
-                let coordinator = Coordinator::new(Arc::clone(world));
-                world.scheduler.spawn(life, Box::pin(coordinator.clone().run()));
-                coordinators.push(coordinator);
-            }
+            coordinators
+                .resize_with(world.plan.subscriptions as usize, || Leases::new(Arc::clone(world)));
         }
         for producer in 0..world.plan.producers as usize {
             if !world.outbox.is_empty(producer) {
@@ -209,7 +206,7 @@ impl Node {
             .subscribe(world, subscription(subscribed))
             .on_warning(move |warning| warned.warned(warning))
             .store(FaultyStore { inner: self.log.store(), world: Arc::clone(world) })
-            .runtime(runtime)
+            .runtime(runtime.clone())
             .seed(world.plan.seed.wrapping_add(u64::from(life.0)))
             .concurrency(plan.concurrency)
             .commit_every(Duration::from_millis(plan.commit_ms))
@@ -255,8 +252,7 @@ impl Node {
             builder = builder.circuit_breaker(CircuitBreaker::default());
         }
         if let Some(coordinator) = self.coordinators.get(subscribed) {
-            let name = member.name().into();
-            builder = builder.membership(Joining { coordinator: coordinator.clone(), name });
+            builder = builder.membership(coordinator.membership(runtime));
         }
         builder.build()
     }

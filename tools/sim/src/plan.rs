@@ -72,7 +72,7 @@ pub(crate) struct ReadPlan {
     pub(crate) late: u32,
 }
 
-/// What happens to records that fail for good.
+/// What happens to records that fail permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PolicyPlan {
     Stop,

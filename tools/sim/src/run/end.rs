@@ -193,7 +193,7 @@ impl Run {
             }
         }
         let Some(node) = &mut self.node else { return Ok(false) };
-        if !node.coordinators.iter().all(crate::coordinator::Coordinator::is_settled) {
+        if !node.coordinators.iter().all(crate::coordinator::Leases::is_settled) {
             return Ok(false);
         }
         let state = drive(&mut node.steps, node.log.subscriptions());

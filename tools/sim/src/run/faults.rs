@@ -9,6 +9,7 @@ use super::lives::State;
 use super::{Broken, Later, Run};
 use crate::node::Running;
 use crate::plan::What;
+use crate::scheduler::Life;
 
 impl Run {
     /// Lets the next fault happen, if its time has come; and ends those that last.
@@ -63,7 +64,7 @@ impl Run {
                 }
                 self.world.scheduler.pause(*life, false);
             }
-            Later::Unmute(name) => self.mute(name, false),
+            Later::Unmute(life) => self.mute(*life, false),
             Later::MakeRoom => self.world.disk.space_left(None),
             Later::Shuffle => self.shuffle(),
             Later::ResumeMember(life) => {
@@ -124,9 +125,8 @@ impl Run {
                 if let Some(at) = self.some_member()
                     && let State::Up(running) = &self.slots[at].state
                 {
-                    let name = running.member.name().to_owned();
-                    self.mute(&name, true);
-                    self.later.push((now + ms(for_ms), Later::Unmute(name)));
+                    self.mute(running.life, true);
+                    self.later.push((now + ms(for_ms), Later::Unmute(running.life)));
                 }
             }
             What::Shuffle => {
@@ -209,9 +209,9 @@ impl Run {
         self.world.disk.fail(DiskFault { op, path, after: 0, kind, stays: false });
     }
 
-    fn mute(&self, name: &str, mute: bool) {
+    fn mute(&self, life: Life, mute: bool) {
         for coordinator in self.node.iter().flat_map(|node| &node.coordinators) {
-            coordinator.mute(name, mute);
+            coordinator.mute(life, mute);
         }
     }
 

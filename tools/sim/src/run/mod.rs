@@ -73,7 +73,7 @@ pub(crate) struct Run {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Later {
     Resume(Life),
-    Unmute(String),
+    Unmute(Life),
     MakeRoom,
     Shuffle,
     ResumeMember(Life),
