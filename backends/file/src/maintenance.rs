@@ -24,7 +24,7 @@ use crate::requests::read::ReadClient;
 use crate::retention::monitor::PinMonitor;
 use crate::retention::report::Trimmed;
 use crate::segment::file::Segment;
-use crate::segment::folder::Reuse;
+use crate::segment::folder::{Allocation, Reuse};
 use crate::segment::index::{self, GroupsFile, GroupsList, SparseIndex};
 use crate::segment::lookup::{GroupLast, Lookup};
 use crate::segment::stream::SegmentStream;
@@ -36,6 +36,9 @@ const EXPIRED_MAX: usize = 1000;
 /// Zeroing is skipped only while segments fill this quickly. A slower log gains nothing from it, and
 /// would keep the bytes of removed records for long.
 const BUSY_SEGMENT_MS: u64 = 10_000;
+/// The spare is only reserved while segments fill this quickly. The writes of a slower log are small, and are synced
+/// faster into written zeros.
+const FAST_SEGMENT_MS: u64 = 2_000;
 /// The shortest pause between two checks whether a quiet dead-letter log needs a new segment.
 const ROLL_CHECK_MIN_MS: i64 = 1000;
 
@@ -144,7 +147,9 @@ impl MaintenanceWorker {
 
     fn ensure_spare(&mut self) {
         let active_bytes = self.stream.segments().last().map_or(0, |active| active.size());
-        let made = self.stream.folder.ensure_spare(active_bytes);
+        let is_fast = self.fills_segments_within(FAST_SEGMENT_MS);
+        let how = if is_fast { Allocation::Reserved } else { Allocation::Written };
+        let made = self.stream.folder.ensure_spare(active_bytes, how);
         let reported = std::mem::replace(&mut self.spare_failed, made.is_err());
         if let (Err(e), false) = (made, reported) {
             let error = system("preallocate the next segment", &self.stream.folder.path, e);
@@ -245,13 +250,13 @@ impl MaintenanceWorker {
     }
 
     fn reuse(&self) -> Reuse {
+        if self.fills_segments_within(BUSY_SEGMENT_MS) { Reuse::Unchanged } else { Reuse::Zeroed }
+    }
+
+    /// Whether the last sealed segment was begun less than this long ago.
+    fn fills_segments_within(&self, ms: u64) -> bool {
         let now = self.clock.wall().as_millis();
-        match &self.stream.segments()[..] {
-            [.., sealed, _] if sealed.header.log_time.abs_diff(now) < BUSY_SEGMENT_MS => {
-                Reuse::Unchanged
-            }
-            _ => Reuse::Zeroed,
-        }
+        matches!(&self.stream.segments()[..], [.., sealed, _] if sealed.header.log_time.abs_diff(now) < ms)
     }
 
     fn reply(&mut self, trimmed: Result<Trimmed, Error>, replies: Vec<Reply<Trimmed>>) {

@@ -151,6 +151,16 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Any I/O error.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
+    /// Extends an empty file to `size` bytes that read as zeros, and reserves their space without writing them, like
+    /// `fallocate`. The default is unsupported. After any error the log writes the zeros.
+    ///
+    /// # Errors
+    /// Any I/O error; `Unsupported` if the file system cannot reserve space.
+    fn reserve(&self, size: u64) -> io::Result<()> {
+        let _ = size;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Tries to lock the file exclusively. Returns `false` if it is already locked.
     ///
     /// # Errors

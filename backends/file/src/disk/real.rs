@@ -144,6 +144,11 @@ impl DiskFile for RealFile {
         self.0.set_len(size)
     }
 
+    #[cfg(target_os = "linux")]
+    fn reserve(&self, size: u64) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, size)?)
+    }
+
     fn try_lock(&self) -> io::Result<bool> {
         match self.0.try_lock() {
             Ok(()) => {

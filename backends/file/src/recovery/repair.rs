@@ -23,7 +23,7 @@ use crate::format::producers::{self as table, StampedRecord};
 use crate::format::segment::{self, SegmentHeader};
 use crate::format::{Salt, u16_at};
 use crate::segment::file::{Cached, Segment};
-use crate::segment::folder::{QUARANTINE, Reuse};
+use crate::segment::folder::{Allocation, QUARANTINE, Reuse};
 use crate::segment::groups::Groups;
 use crate::segment::lookup::{GroupHash, Lookup};
 use crate::segment::trims::Trims;
@@ -150,7 +150,7 @@ impl Recovery<'_> {
         report.cut(torn_bytes(&bytes, &header, &scanned));
         // A new segment is safer, because it avoids the suspect pages. But it needs space for its
         // name, and for the file if there is no spare.
-        let spare = self.files.folder.ensure_spare(0);
+        let spare = self.files.folder.ensure_spare(0, Allocation::Written);
         let mut full = spare.as_ref().is_err_and(is_full);
         if !full || !report.quarantined.is_empty() {
             let (segments, older) = (segments.clone(), older.clone());

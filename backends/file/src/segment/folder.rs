@@ -38,6 +38,15 @@ pub(crate) enum Reuse {
     Unchanged,
 }
 
+/// How a new spare gets its space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Allocation {
+    /// Zeros are written, which makes each later sync cheaper.
+    Written,
+    /// It is only reserved, if the disk can do that. No sync of appends then waits behind a segment of zeros.
+    Reserved,
+}
+
 impl Folder {
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, segment_bytes: u64) -> Self {
         Self {
@@ -87,11 +96,11 @@ impl Folder {
         }
     }
 
-    /// Makes the spare for an active segment of `active_bytes` if there is none: full of written
+    /// Makes the spare for an active segment of `active_bytes` if there is none: full of
     /// zeros, so that rolling and reopening need no free space.
-    pub(crate) fn ensure_spare(&self, active_bytes: u64) -> io::Result<()> {
+    pub(crate) fn ensure_spare(&self, active_bytes: u64, how: Allocation) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
-        self.make_spare(self.sizes().spare(active_bytes, || self.disk.free_bytes(&self.path)))
+        self.make_spare(self.sizes().spare(active_bytes, || self.disk.free_bytes(&self.path)), how)
     }
 
     /// Zeroes a dirty spare in place. At open this is required: an interrupted attempt to begin a
@@ -119,7 +128,7 @@ impl Folder {
                 self.unlink(&self.at(SPARE))?;
                 self.finish_spare()
             }
-            Ok(()) => self.make_spare(self.segment_bytes),
+            Ok(()) => self.make_spare(self.segment_bytes, Allocation::Written),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(e) => Err(e),
         }
@@ -160,7 +169,7 @@ impl Folder {
     }
 
     /// Makes a spare of at least `bytes`.
-    fn make_spare(&self, bytes: u64) -> io::Result<()> {
+    fn make_spare(&self, bytes: u64, how: Allocation) -> io::Result<()> {
         match self.spare_size()? {
             Some(size) if size >= bytes => return Ok(()),
             // First, so that a volume never needs room for both.
@@ -175,7 +184,7 @@ impl Folder {
             // A removed segment, which keeps its blocks.
             wipe(&*file, 0, size)
         } else {
-            file.set_size(0).and_then(|()| zero_fill(&*file, 0..bytes))
+            file.set_size(0).and_then(|()| allocate(&*file, bytes, how))
         };
         if let Err(e) = made {
             // Free the space. The original error matters more than a failure here.
@@ -202,7 +211,7 @@ impl Folder {
         let _guard = self.spare.lock().ignore_poison();
         let end = (header.start() + batches.len()) as u64;
         let needed = end + BATCH_HEADER as u64;
-        self.make_spare(self.sizes().fitting(needed.max(bytes_min)))?;
+        self.make_spare(self.sizes().fitting(needed.max(bytes_min)), Allocation::Written)?;
         let file = self.disk.open(&self.at(SPARE), false)?;
         header.is_recycled = is_dirty(&*file)?;
         if header.is_recycled {
@@ -319,6 +328,14 @@ fn is_dirty(spare: &dyn DiskFile) -> io::Result<bool> {
     let mut head = [0; HEAD as usize];
     read_full(spare, &mut head, 0)?;
     Ok(head.iter().any(|byte| *byte != 0))
+}
+
+/// Extends an empty file to `bytes` of zeros, and syncs it.
+fn allocate(file: &dyn DiskFile, bytes: u64, how: Allocation) -> io::Result<()> {
+    if how == Allocation::Reserved && file.reserve(bytes).is_ok() {
+        return file.sync();
+    }
+    zero_fill(file, 0..bytes)
 }
 
 /// Zeroes a used spare. The header goes last, because it marks the rest as dirty.

@@ -21,6 +21,8 @@ mod memory_disk;
 #[cfg(unix)]
 mod open_files;
 mod opening;
+#[cfg(target_os = "linux")]
+mod preallocation;
 mod producers;
 mod progress;
 mod read_only;
