@@ -1,4 +1,4 @@
-"""Checks order and loss. It remembers only the keys that have unfinished records."""
+"""Checks order and loss."""
 
 from dataclasses import dataclass
 
@@ -21,6 +21,7 @@ class OrderCheck:
     def __init__(self) -> None:
         # Oldest first.
         self.unfinished: dict[str, Unfinished] = {}
+        self.finished: set[str] = set()
         self.repeats = 0
 
     def expect(self, name: str, steps: int, now_s: float) -> None:
@@ -28,6 +29,8 @@ class OrderCheck:
 
     def done(self, name: str, step: int) -> None:
         key = self.unfinished.get(name)
+        if key is None and name not in self.finished:
+            raise Violation(f"{name} ran, but was never sent")
         if key is None or step < key.next_step:
             self.repeats += 1
             return
@@ -36,6 +39,7 @@ class OrderCheck:
         key.next_step += 1
         if key.next_step == key.steps:
             del self.unfinished[name]
+            self.finished.add(name)
 
     def check_loss(self, now_s: float) -> None:
         name = next(iter(self.unfinished), None)

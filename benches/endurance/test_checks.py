@@ -5,7 +5,7 @@ import unittest
 from collections.abc import Callable
 
 from order import WAIT_MAX_S, OrderCheck, Violation
-from verdict import MEASURES, judge
+from verdict import MEASURES, is_complete, judge
 
 
 def grows(column: str, value_at_minute: Callable[[float], float]) -> bool:
@@ -42,6 +42,15 @@ class Growth(unittest.TestCase):
     def test_a_leak_below_a_saw_tooth_fails(self) -> None:
         self.assertTrue(grows("source_mib", lambda minute: saw_tooth(minute, 2) + minute / 4))
 
+    def test_growth_that_starts_late_fails(self) -> None:
+        self.assertTrue(grows("rss_mib", lambda minute: 50 + max(0, minute - 80)))
+
+    def test_a_series_that_stops_or_is_zero_is_incomplete(self) -> None:
+        def complete(count: int, value: float) -> bool:
+            return is_complete([(10 * it, value) for it in range(count)], end_s=5400, every_s=10)
+
+        self.assertEqual([complete(540, 1), complete(400, 1), complete(540, 0)], [True, False, False])
+
 
 class Order(unittest.TestCase):
     def setUp(self) -> None:
@@ -49,13 +58,16 @@ class Order(unittest.TestCase):
         self.check.expect("key", 3, now_s=0)
         self.check.done("key", 0)
 
-    def test_a_finished_key_is_forgotten_and_repeats_are_counted(self) -> None:
+    def test_repeats_are_counted_also_after_a_key_has_finished(self) -> None:
         for step in (0, 1, 2, 2):
             self.check.done("key", step)
         self.assertEqual((self.check.unfinished, self.check.repeats), ({}, 2))
 
     def test_a_record_that_overtakes_another_fails(self) -> None:
         self.assertRaises(Violation, self.check.done, "key", 2)
+
+    def test_a_record_that_was_never_sent_fails(self) -> None:
+        self.assertRaises(Violation, self.check.done, "other", 0)
 
     def test_a_lost_record_fails(self) -> None:
         self.check.check_loss(WAIT_MAX_S)

@@ -29,6 +29,10 @@ MEASURES = [
 ]
 # The guide prescribes unlimited retention for a park topic.
 GROWS_BY_DESIGN = {("kafka", "parked_mib")}
+# Kafka keeps progress and members in its internal topics.
+NOT_SAMPLED = {("kafka", "state_mib")}
+# Other processes can raise these for minutes.
+TIMINGS = {"p50_ms", "p99_ms", "cpu_percent"}
 
 
 @dataclass(frozen=True)
@@ -36,10 +40,12 @@ class Verdict:
     middle: float
     last: float
     noise: float
+    # The lowest sample at the end, minus the highest of the middle third. Medians miss growth that starts late.
+    late_rise: float
 
     @property
     def grows(self) -> bool:
-        return self.last - self.middle > self.noise
+        return max(self.last - self.middle, self.late_rise) > self.noise
 
 
 def judge(values: Sequence[float], measure: Measure) -> Verdict:
@@ -50,4 +56,12 @@ def judge(values: Sequence[float], measure: Measure) -> Verdict:
     third = len(values) // 3
     middle, last = values[-2 * third : -third], values[-third:]
     low, centre, high = quantiles(middle, n=4)
-    return Verdict(centre, median(last), max(high - low, measure.absolute, measure.relative * centre))
+    noise = max(high - low, measure.absolute, measure.relative * centre)
+    late_rise = 0 if measure.column in TIMINGS else min(last[-1 - third // 10 :]) - max(middle)
+    return Verdict(centre, median(last), noise, late_rise)
+
+
+def is_complete(samples: Sequence[tuple[float, float]], end_s: float, every_s: float) -> bool:
+    """Whether at least half of the samples that are due in the last third exist and are above zero."""
+    found = sum(seconds > end_s * 2 / 3 and value > 0 for seconds, value in samples)
+    return len(samples) >= 6 and found >= end_s / 3 / every_s / 2
