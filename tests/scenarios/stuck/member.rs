@@ -41,7 +41,8 @@ impl Logs {
     pub(super) fn in_memory(case: &Case, runtime: &Arc<dyn Runtime>) -> Self {
         let open = |partitions| {
             let runtime = Arc::clone(runtime);
-            let builder = MemoryLog::builder().partitions(partitions);
+            // These logs have no retention, and the largest cases write over a gigabyte to the overflow log.
+            let builder = MemoryLog::builder().partitions(partitions).capacity_bytes(4 << 30);
             builder.clock(move || runtime.wall()).build().expect("at least one partition")
         };
         let source = open(case.partitions);
