@@ -1,5 +1,5 @@
 //! Each policy on each backend that needs no server, over runs that each open and close what they use:
-//! who fails permanently holds nobody else up, and nothing of its group is lost or overtakes.
+//! a permanent failure delays no other group, and no record of its group is lost or reordered.
 //!
 //! The other modules cover the details, under a virtual clock.
 

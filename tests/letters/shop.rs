@@ -16,7 +16,7 @@ pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A subscription whose handler fails permanently at some records, until it is mended.
+/// A subscription whose handler fails permanently at some records, until `mend` is called.
 #[derive(Clone)]
 pub(crate) struct Shop {
     pub world: Virtual,

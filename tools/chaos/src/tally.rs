@@ -23,7 +23,7 @@ pub(crate) struct Tally {
     pub(crate) cancelled: u64,
     /// Partitions given up in order, to be taken by another member.
     pub(crate) handoffs: u64,
-    /// Records that failed permanently, or followed one, into the log of letters.
+    /// Records written to the dead-letter log: those that failed permanently, and their successors.
     pub(crate) removed: u64,
     /// Times that one came back from there.
     pub(crate) redriven: u64,

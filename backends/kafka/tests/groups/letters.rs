@@ -1,5 +1,5 @@
-//! Goal: what fails permanently waits in a topic, whoever owns its partition, and comes back in order.
-//! Method: one group fails at its first record until it is mended, beside others that do not.
+//! Goal: a record that fails permanently waits in a topic, across handoffs, and is redriven in order.
+//! Method: one group fails at its first record until the handler is fixed, beside others that do not.
 
 use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicBool, Ordering};

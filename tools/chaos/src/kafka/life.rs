@@ -51,7 +51,7 @@ pub(crate) struct Life {
     number: u64,
     #[arg(long)]
     seed: u64,
-    /// Its handlers are mended: nothing fails permanently.
+    /// Its handlers return no permanent failures.
     #[arg(long)]
     calm: bool,
     #[arg(long)]

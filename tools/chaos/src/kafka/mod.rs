@@ -189,8 +189,8 @@ impl<'a> Run<'a> {
         self.judge(faults, needed)
     }
 
-    /// Nothing is sent, and nobody comes or goes: everything is handled, and what failed permanently comes
-    /// back to handlers that are mended.
+    /// Handles all records without new sends or membership changes, and redrives the failed ones to
+    /// handlers that return no permanent failures.
     fn calm(&self) -> Result<(), BoxError> {
         let until = Instant::now() + CALM_PATIENCE;
         self.supervisor.calm.store(true, Ordering::Relaxed);
