@@ -36,8 +36,8 @@ class Members:
         self.short_lived: subprocess.Popen[bytes] | None = None
 
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
-        command = [*self.command, *arguments]
-        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=self.output, stderr=self.errors)
+        command, environment = [*self.command, *arguments], os.environ | self.backend.environment
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=self.output, stderr=self.errors, env=environment)
 
     def poll(self, now_s: float) -> None:
         if self.long_lived.poll() is not None:

@@ -4,7 +4,7 @@ import os
 import subprocess
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 MIB = 2**20
@@ -16,6 +16,7 @@ class Backend:
     logs: str
     database: str
     sizes: Callable[[], dict[str, float]]
+    environment: dict[str, str] = field(default_factory=dict)
 
 
 def file(folder: Path) -> Backend:
@@ -51,7 +52,8 @@ def kafka() -> Backend:
         topics = {f"{name}_mib": on_disk(data.glob(f"{name}-*/*")) for name in ("source", "parked")}
         return topics | in_database(url, {"timers_mib": tables("^procession_")})
 
-    return Backend("kafka", f"kafka://{os.environ['PROCESSION_KAFKA']}", url, sizes)
+    # As docs/production.md recommends.
+    return Backend("kafka", f"kafka://{os.environ['PROCESSION_KAFKA']}", url, sizes, {"MALLOC_ARENA_MAX": "2"})
 
 
 def on_disk(paths: Iterable[Path]) -> float:
