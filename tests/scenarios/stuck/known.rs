@@ -36,6 +36,15 @@ fn postponed_keys_stop_no_others_of_their_tenant_while_many_tenants_are_paused()
     check(&case(4_000, &[Tenants], sets, steps));
 }
 
+/// In one partition, the first records of the paused keys fill the tenant's loan. Once the keys have cursors, the
+/// tenant's equal part of the budget is a few records.
+#[test]
+fn the_backlog_of_a_tenant_passes_its_60000_paused_keys() {
+    let sets = vec![set(Healthy, 0..1, 10), set(Paused, 0..1, 60_000)];
+    let steps = vec![Start, Send(vec![(1, 2)], Layout::ByKey), send(0, 12_000), Settle];
+    check(&Case { partitions: 2, turn: Duration::ZERO, ..case(100_000, &[Tenants], sets, steps) });
+}
+
 #[test]
 fn many_tenants_with_a_few_blocked_keys_each_stop_no_others() {
     let sets = vec![set(Healthy, 0..2, 10), set(Rejected, 2..102, 1_200)];

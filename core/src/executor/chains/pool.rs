@@ -12,6 +12,8 @@ const GROUP_TURNS_MIN: u64 = 4;
 const TENANT_GROUPS: u64 = 16;
 /// Its part can shrink to one record, so in the limit on their number it counts as this many.
 const TENANT_GROUPS_MIN: u64 = 2;
+/// A tenant that waits for reads borrows up to this fraction of the budget.
+const READ_LOAN_PARTS: u64 = 256;
 /// The most isolated groups, whatever the budget. Their cursors fit one request to a shared file log.
 const ISOLATED_MAX: u64 = 200_000;
 
@@ -130,6 +132,17 @@ impl Pool {
         let kept =
             Budget::new(cursors, cursors * record_bytes).each(part(self.budget, 8), u64::max);
         self.budget.minus(in_windows.each(self.for_windows(), u64::max)).minus(kept)
+    }
+
+    /// What a tenant with this loan asks for if it runs out of records between two reads: twice its room, up to a small
+    /// part of the budget. Beside many isolated groups, an equal part is only a few records.
+    pub(super) fn loan_for_reads(&self, granted: Budget) -> Budget {
+        let (equal, most) = (self.per_tenant_with(0), part(self.budget, READ_LOAN_PARTS));
+        if most.minus(equal) == Budget::ZERO {
+            return Budget::ZERO;
+        }
+        let room = equal.each(granted, u64::max);
+        room.plus(room).each(most, u64::min)
     }
 
     pub(super) const fn lent(&self) -> Budget {

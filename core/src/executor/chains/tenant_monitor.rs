@@ -9,7 +9,7 @@ use super::cursors::{Loan, Stuck};
 use super::lag::SAMPLE_SOON;
 use super::timers::Nanos;
 use crate::executor::{Scope, TenantState};
-use crate::types::Budget;
+use crate::types::{Budget, Offset};
 
 /// A tenant with fewer groups in a claim is isolated group by group.
 const GROUPS_MIN: usize = 8;
@@ -174,9 +174,14 @@ impl Chains {
         let is_postponed = id
             .is_some_and(|id| tenants.is_postponed(id) || tenants.doubted_until(id, now).is_some());
         let may_run = state != TenantState::Paused && !is_postponed;
-        let is_full = live.cursors.is_tenant_full(index) && may_run;
+        let has_room = !live.cursors.is_tenant_full(index);
+        let is_full = !has_room && may_run;
         let is_starved = is_full && id.is_some_and(|id| !tenants.has_untried(id));
         let is_down = state == TenantState::CircuitOpen;
+        let waits_for_read = !is_busy
+            && has_room
+            && live.cursors.is_behind(index)
+            && id.is_none_or(|id| may_run && !is_down && !tenants.has_ready(id));
         // A loan that is too small for its wish leaves the tenant with the records that it had at the last check.
         let twice = held.plus(held);
         let is_refused = is_starved && twice.minus(before.wanted).records == 0;
@@ -187,14 +192,28 @@ impl Chains {
             _ => Some((held.records / 8).max(2)).filter(|_| is_full),
         };
         let frees = (held.records / if is_refused { 16 } else { 4 }).max(1);
-        let chains = least.map(|least| self.long_groups((slot, index), least, frees));
-        let splits = chains
-            .is_some_and(|it| !it.is_empty() && self.isolate_in_tenant(slot, index, &it, now));
+        let is_long =
+            |chain, _| least.is_some_and(|it| u64::from(self.groups.get(chain).len) >= it);
+        let mut chains = match least {
+            Some(_) => self.groups_to_split((slot, index), frees, is_long),
+            None => Vec::new(),
+        };
+        if chains.is_empty() && is_refused {
+            // A rewind keeps the records of open turns, such as the first of each paused group. They can fill the
+            // tenant's room above its cursor, and then the rest of those groups is never read.
+            let is_chosen = |chain, offset| offset >= cursor || is_long(chain, offset);
+            chains = self.groups_to_split((slot, index), frees, is_chosen);
+        }
+        let splits = !chains.is_empty() && self.isolate_in_tenant(slot, index, &chains, now);
         // Also after a split: with more room, the next one frees more groups.
         let wanted = match is_starved || is_full && is_down && !splits {
             true => twice,
             false if state == TenantState::Paused => Budget::ZERO,
             false => before.wanted.each(twice.plus(twice), u64::min),
+        };
+        let wanted = match waits_for_read {
+            true => wanted.each(self.claims.pool().loan_for_reads(before.granted), u64::max),
+            false => wanted,
         };
         let stuck = before.stuck.filter(|it| it.cursor == cursor);
         let stuck = stuck.or_else(|| is_refused.then_some(Stuck { since: now, cursor }));
@@ -208,13 +227,18 @@ impl Chains {
         splits
     }
 
-    /// A tenant's chains of at least `least` records, ascending; none unless they have `total` records and there is
-    /// room for their cursors.
-    fn long_groups(&self, (slot, index): (u32, u32), least: u64, total: u64) -> Vec<u32> {
+    /// The chains of a tenant's chosen records, ascending; none unless those are `total` records and there is room for
+    /// the cursors.
+    fn groups_to_split(
+        &self,
+        (slot, index): (u32, u32),
+        total: u64,
+        is_chosen: impl Fn(u32, Offset) -> bool,
+    ) -> Vec<u32> {
         let Some(live) = self.claims.live(slot) else { return Vec::new() };
-        let len = |chain: &u32| u64::from(self.groups.get(*chain).len);
-        let mut chains: Vec<_> =
-            live.cursors.tenant_chains(index).filter(|it| len(it) >= least).collect();
+        let records = live.cursors.tenant_chains(index).zip(live.cursors.offsets(index));
+        let chosen = records.filter(|&(chain, offset)| is_chosen(chain, offset));
+        let mut chains: Vec<_> = chosen.map(|(chain, _)| chain).collect();
         let records = chains.len() as u64;
         chains.sort_unstable();
         chains.dedup();

@@ -121,6 +121,11 @@ impl Cursors {
         self.get(index).tenant.iter().flat_map(|part| &part.chains).copied()
     }
 
+    /// The offsets of the same records.
+    pub(in super::super) fn offsets(&self, index: u32) -> impl Iterator<Item = Offset> {
+        self.get(index).unfinished.iter().copied()
+    }
+
     pub(in super::super) fn tenant_progress(&self, index: u32) -> Progress {
         self.get(index).progress(self.position)
     }
@@ -131,14 +136,19 @@ impl Cursors {
         self.tenants.iter().map(cursor).collect()
     }
 
-    /// Whether a tenant has more records in the log. Their groups may be able to run, whatever those in memory do.
+    /// Whether any tenant has more records in the log. Their groups may be able to run, whatever those in memory do.
     pub(in super::super) fn is_any_tenant_behind(&self) -> bool {
-        self.tenants.values().any(|index| self.cursor(*index) < self.position)
+        self.tenants.values().any(|index| self.is_behind(*index))
+    }
+
+    /// Whether a tenant has more records in the log.
+    pub(in super::super) fn is_behind(&self, index: u32) -> bool {
+        self.cursor(index) < self.position
     }
 
     /// Whether a tenant has more records in the log, and no room for them.
     pub(in super::super) fn is_tenant_full(&self, index: u32) -> bool {
-        self.cursor(index) < self.position && self.quarters(index, Budget::MAX) == 4
+        self.is_behind(index) && self.quarters(index, Budget::MAX) == 4
     }
 
     pub(in super::super) fn restore_tenant(
