@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use futures::FutureExt;
 use procession_core::*;
 
-use super::support::{TestClock, read_from, record_of};
+use super::support::{TestClock, read_from, record_of, run};
 use crate::FileLog;
 use crate::disk::{Disk, RealDisk};
 use crate::segment::folder::SPARE;
@@ -33,9 +33,7 @@ fn write_amplification(interval_ms: i64) -> f64 {
     for _ in 0..RECORDS {
         clock.wall.fetch_add(interval_ms, Ordering::SeqCst);
         let sent = log.append(Batch::one(Partition::new(0), record_of(RECORD_BYTES as usize, "x")));
-        while let Some(worker) = steps.ready().first().copied() {
-            steps.step(worker);
-        }
+        run(&mut steps);
         assert!(matches!(sent.now_or_never().unwrap().as_slice(), [Outcome::Stored(_)]));
     }
     let written = written_by_this_thread() - before;

@@ -16,12 +16,6 @@ fn stepped(disk: &MemoryDisk, clock: &Arc<TestClock>) -> (FileLog, Steps) {
     options(disk).clock(Arc::clone(clock) as _).entropy(7).open_stepped().unwrap()
 }
 
-fn run(steps: &mut Steps) {
-    while let Some(worker) = steps.ready().first().copied() {
-        steps.step(worker);
-    }
-}
-
 fn append(log: &FileLog, key: &str) -> Appending {
     log.append(Batch::one(Partition::new(0), Record::new(key.to_owned(), "1")))
 }

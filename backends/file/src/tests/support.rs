@@ -11,7 +11,7 @@ use procession_core::*;
 use crate::disk::{Clock, MemoryDisk};
 use crate::format::frame;
 use crate::segment::folder::Folder;
-use crate::{FileLog, OpenOptions, Trimmed};
+use crate::{FileLog, OpenOptions, Steps, Trimmed};
 
 pub(super) const FOLDER: &str = "/log";
 
@@ -29,6 +29,13 @@ impl Clock for TestClock {
 
     fn wall(&self) -> Timestamp {
         Timestamp::from_millis(self.wall.load(Ordering::SeqCst))
+    }
+}
+
+/// Steps the workers of a log without threads until none is ready.
+pub(super) fn run(steps: &mut Steps) {
+    while let Some(worker) = steps.ready().first().copied() {
+        steps.step(worker);
     }
 }
 

@@ -3,9 +3,9 @@
 use futures::FutureExt;
 
 use super::*;
-use crate::Crew;
 use crate::disk::{Fault, FaultOp};
 use crate::tests::support::{disk_of, image, segment_files};
+use crate::{Crew, Steps};
 
 /// Queues sends before and after each of two resizes, so that all are in flight together. Returns the receipts, and
 /// the count of the last resize that succeeded.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use procession_core::*;
 
-use super::support::{options, record};
+use super::support::{options, record, run};
 use crate::disk::MemoryDisk;
-use crate::{FileLog, OpenOptions, Steps};
+use crate::{FileLog, OpenOptions};
 
 /// Three partitions at first. The router is fixed, so that tests know where keys go.
 fn routed(disk: &MemoryDisk) -> OpenOptions {
@@ -64,12 +64,6 @@ fn send_round(log: &FileLog, count: usize, payload: &str) -> Vec<Receipt> {
 #[track_caller]
 fn send_one(log: &FileLog, key: &str) -> Receipt {
     receipts(block_on(log.append(batch(log, [key.to_owned()], "")))).remove(0)
-}
-
-fn run(steps: &mut Steps) {
-    while let Some(worker) = steps.ready().first().copied() {
-        steps.step(worker);
-    }
 }
 
 /// A record as a consumer sees it.
