@@ -478,8 +478,14 @@ impl<'a> Model<'a> {
             place.is_some_and(|(at, offset)| to.get(at).is_some_and(|to| *offset < bound(to)))
         };
         let is_gone = |id: &Id| {
-            let was_read = is_below(id, |to| to.end) && !is_below(id, |to| to.start);
-            was_read && kept.is_some_and(|kept| !kept.contains(id))
+            let Some(kept) = kept else { return false };
+            // A record that was sent during a live seek is above its end, but the read may have passed it too.
+            let precedes = |other: &Id| {
+                share_partition(&self.places, *id, *other)
+                    && self.places.get(id) < self.places.get(other)
+            };
+            let was_read = is_below(id, |to| to.end) || kept.iter().any(precedes);
+            was_read && !is_below(id, |to| to.start) && !kept.contains(id)
         };
         // A live seek moves only some partitions.
         let is_moved = |id: &Id| self.places.get(id).is_none_or(|(at, _)| to.contains_key(at));
