@@ -49,8 +49,8 @@ fn seeds_that_found_faults_pass() {
         assert_eq!(driver::run(&draw::stuck(seed)).fault, None, "seed {seed}");
     }
     // Turns that crash-loop detection delays exceed a rate. Postponed tenants take the loans of others. Keys
-    // that are given up and blocked fill the budget.
-    for seed in [479, 1433, 1496] {
+    // that are given up and blocked fill the budget. A smaller loan hides a tenant's stall.
+    for seed in [479, 1433, 1496, 4477] {
         assert_eq!(driver::run(&draw::operated(seed)).fault, None, "seed {seed}");
     }
     // A repeat over records that retention has deleted, and retention that passes the cursor of an isolated key.

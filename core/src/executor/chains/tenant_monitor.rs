@@ -215,9 +215,9 @@ impl Chains {
             true => wanted.each(self.claims.pool().loan_for_reads(before.granted), u64::max),
             false => wanted,
         };
-        let stuck = before.stuck.filter(|it| it.cursor == cursor);
+        let stuck = before.stuck.filter(|it| cursor <= it.cursor);
         let stuck = stuck.or_else(|| is_refused.then_some(Stuck { since: now, cursor }));
-        let stuck = stuck.filter(|_| is_full && !splits);
+        let stuck = stuck.filter(|it| (is_full || may_run && cursor < it.cursor) && !splits);
         let is_down = (is_down || is_postponed) && wanted != Budget::ZERO;
         if let Some(live) = self.claims.live_mut(slot) {
             live.cursors.set_loan(index, Loan { wanted, is_down, stuck, ..before });

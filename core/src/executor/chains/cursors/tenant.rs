@@ -43,8 +43,9 @@ pub(in super::super) struct Loan {
     pub(in super::super) stuck: Option<Stuck>,
 }
 
-/// None of a tenant's records could run, and it could get no more. That lasts until its cursor moves, because the
-/// retries of its stuck records make no room.
+/// None of a tenant's records could run, and it could get no more. That lasts until its cursor passes this one,
+/// because the retries of its stuck records make no room. A smaller loan moves the cursor back; then it also ends when
+/// a record finishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Stuck {
     pub(in super::super) since: Nanos,
@@ -318,6 +319,7 @@ impl Group {
         self.unfinished.remove(at);
         part.chains.remove(at);
         part.is_full = false;
+        part.loan.stuck.take_if(|it| cursor < it.cursor);
         if offset >= cursor {
             let at = part.ahead.partition_point(|(from, _)| *from < offset);
             part.ahead.insert(at, (offset, offset.after()));
