@@ -40,9 +40,11 @@ fn postponed_keys_stop_no_others_of_their_tenant_while_many_tenants_are_paused()
 /// tenant's equal part of the budget is a few records.
 #[test]
 fn the_backlog_of_a_tenant_passes_its_60000_paused_keys() {
-    let sets = vec![set(Healthy, 0..1, 10), set(Paused, 0..1, 60_000)];
-    let steps = vec![Start, Send(vec![(1, 2)], Layout::ByKey), send(0, 12_000), Settle];
-    check(&Case { partitions: 2, turn: Duration::ZERO, ..case(100_000, &[Tenants], sets, steps) });
+    let sets = vec![set(Healthy, 0..1, 20_000), set(Paused, 0..1, 60_000)];
+    let steps = vec![Start, Send(vec![(1, 2)], Layout::ByKey), send(0, 1), Settle];
+    let case = case(100_000, &[Tenants], sets, steps);
+    let longest_wait = check(&Case { partitions: 2, turn: Duration::ZERO, ..case });
+    assert!(longest_wait <= Duration::from_millis(750), "{longest_wait:?}");
 }
 
 #[test]
@@ -89,11 +91,12 @@ fn a_clean_restart_repeats_nothing_after_retention_behind_a_blocked_key() {
     });
 }
 
-/// Each of these cases must pass without an excuse.
-fn check(case: &Case) {
+/// Each of these cases must pass without an excuse. Returns the longest wait of a healthy record.
+fn check(case: &Case) -> Duration {
     let outcome = run(case);
     assert_eq!(outcome.fault, None, "{case:?}");
     assert!(!outcome.fired.iter().any(|it| it.starts_with("excuse")), "{:?}", outcome.fired);
+    outcome.longest_wait
 }
 
 fn case(budget: u64, settings: &[Setting], sets: Vec<KeySet>, steps: Vec<Step>) -> Case {
