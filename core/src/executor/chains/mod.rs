@@ -9,6 +9,7 @@ mod cursors;
 mod entries;
 mod explain;
 mod flow;
+mod full_tenant;
 mod hold;
 mod isolate;
 mod isolate_tenants;

@@ -1,15 +1,13 @@
-//! Decides which tenants to isolate, and how an isolated tenant reads past its stuck groups.
+//! Decides which tenants to isolate.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Chains;
 use super::chain::State;
-use super::cursors::{Loan, Stuck};
 use super::lag::SAMPLE_SOON;
 use super::timers::Nanos;
 use crate::executor::{Scope, TenantState};
-use crate::types::{Budget, Offset};
 
 /// A tenant with fewer groups in a claim is isolated group by group.
 const GROUPS_MIN: usize = 8;
@@ -40,7 +38,7 @@ impl Chains {
         }
         let mut has_split = false;
         for index in self.claims.live(slot)?.cursors.tenant_indexes() {
-            has_split |= self.check_isolated_tenant((slot, index), is_busy, now);
+            has_split |= self.check_isolated_tenant(slot, index, is_busy, now);
         }
         if has_split {
             self.make_room_in_progress(slot, 0, now);
@@ -153,105 +151,5 @@ impl Chains {
         let state = self.tenants.as_ref().map(|it| it.state(tenant));
         matches!(state, Some(TenantState::Active | TenantState::Limited))
             && chains.iter().filter(is_stuck).count() >= GROUPS_MIN
-    }
-
-    /// Lets a tenant read past the records that fill its room and cannot run: its long groups get cursors of their
-    /// own, or it asks for a [loan](super::loans). Returns true in the first case.
-    fn check_isolated_tenant(
-        &mut self,
-        (slot, index): (u32, u32),
-        is_busy: bool,
-        now: Nanos,
-    ) -> bool {
-        let Some((live, tenants)) = self.claims.live(slot).zip(self.tenants.as_ref()) else {
-            return false;
-        };
-        let (held, before) = (live.cursors.held_by(index), live.cursors.loan(index));
-        let cursor = live.cursors.cursor(index);
-        let id = live.cursors.tenant_chains(index).next().map(|chain| tenants.of(chain));
-        let state = id.map_or(TenantState::Paused, |id| tenants.state(id));
-        // Between two postponements all its groups run at once. More room for them would be taken from other tenants.
-        let is_postponed = id
-            .is_some_and(|id| tenants.is_postponed(id) || tenants.doubted_until(id, now).is_some());
-        let may_run = state != TenantState::Paused && !is_postponed;
-        let has_room = !live.cursors.is_tenant_full(index);
-        let is_full = !has_room && may_run;
-        let is_starved = is_full && id.is_some_and(|id| !tenants.has_untried(id));
-        let is_down = state == TenantState::CircuitOpen;
-        let waits_for_read = !is_busy
-            && has_room
-            && live.cursors.is_behind(index)
-            && id.is_none_or(|id| may_run && !is_down && !tenants.has_ready(id));
-        // A loan that is too small for its wish leaves the tenant with the records that it had at the last check.
-        let twice = held.plus(held);
-        let is_refused = is_starved && twice.minus(before.wanted).records == 0;
-        let least = match (is_starved, is_down) {
-            (true, _) if !is_busy || is_refused => Some(2),
-            // If all of its groups fail, cursors for them gain nothing. Each must have failed first.
-            (_, true) => None,
-            _ => Some((held.records / 8).max(2)).filter(|_| is_full),
-        };
-        let frees = (held.records / if is_refused { 16 } else { 4 }).max(1);
-        let is_long =
-            |chain, _| least.is_some_and(|it| u64::from(self.groups.get(chain).len) >= it);
-        let mut chains = match least {
-            Some(_) => self.groups_to_split((slot, index), frees, is_long),
-            None => Vec::new(),
-        };
-        if chains.is_empty() && is_refused {
-            // A rewind keeps the records of open turns, such as the first of each paused group. They can fill the
-            // tenant's room above its cursor, and then the rest of those groups is never read.
-            let is_chosen = |chain, offset| offset >= cursor || is_long(chain, offset);
-            chains = self.groups_to_split((slot, index), frees, is_chosen);
-        }
-        let splits = !chains.is_empty() && self.isolate_in_tenant(slot, index, &chains, now);
-        // Also after a split: with more room, the next one frees more groups.
-        let wanted = match is_starved || is_full && is_down && !splits {
-            true => twice,
-            false if state == TenantState::Paused => Budget::ZERO,
-            false => before.wanted.each(twice.plus(twice), u64::min),
-        };
-        let wanted = match waits_for_read {
-            true => wanted.each(self.claims.pool().loan_for_reads(before.granted), u64::max),
-            false => wanted,
-        };
-        let stuck = before.stuck.filter(|it| cursor <= it.cursor);
-        let stuck = stuck.or_else(|| is_refused.then_some(Stuck { since: now, cursor }));
-        let stuck = stuck.filter(|it| (is_full || may_run && cursor < it.cursor) && !splits);
-        let is_down = (is_down || is_postponed) && wanted != Budget::ZERO;
-        if let Some(live) = self.claims.live_mut(slot) {
-            live.cursors.set_loan(index, Loan { wanted, is_down, stuck, ..before });
-        }
-        // The next check finds out whether the wish was met.
-        self.setbacks += u64::from(wanted != before.wanted);
-        splits
-    }
-
-    /// The chains of a tenant's chosen records, ascending; none unless those are `total` records and there is room for
-    /// the cursors.
-    fn groups_to_split(
-        &self,
-        (slot, index): (u32, u32),
-        total: u64,
-        is_chosen: impl Fn(u32, Offset) -> bool,
-    ) -> Vec<u32> {
-        let Some(live) = self.claims.live(slot) else { return Vec::new() };
-        let records = live.cursors.tenant_chains(index).zip(live.cursors.offsets(index));
-        let chosen = records.filter(|&(chain, offset)| is_chosen(chain, offset));
-        let mut chains: Vec<_> = chosen.map(|(chain, _)| chain).collect();
-        let records = chains.len() as u64;
-        chains.sort_unstable();
-        chains.dedup();
-        // They must leave room for the cursors of other tenants.
-        let room = self.isolation_room(slot);
-        let fits = if live.limit.is_unlimited() {
-            let left = (self.claims.pool().isolated() as usize + chains.len()).div_ceil(8);
-            chains.len() + left <= room
-        } else {
-            live.cursors.group_count() + chains.len() <= live.limit.cursors_in_tenants_max()
-        };
-        // Under a size limit the parts of the tenants then shrink, which makes room for the rest.
-        chains.truncate(if fits && records >= total { room } else { 0 });
-        chains
     }
 }

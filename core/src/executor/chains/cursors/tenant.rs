@@ -122,9 +122,12 @@ impl Cursors {
         self.get(index).tenant.iter().flat_map(|part| &part.chains).copied()
     }
 
-    /// The offsets of the same records.
-    pub(in super::super) fn offsets(&self, index: u32) -> impl Iterator<Item = Offset> {
-        self.get(index).unfinished.iter().copied()
+    /// The offset and the chain of each of those records.
+    pub(in super::super) fn tenant_records(
+        &self,
+        index: u32,
+    ) -> impl Iterator<Item = (Offset, u32)> {
+        self.get(index).unfinished.iter().copied().zip(self.tenant_chains(index))
     }
 
     pub(in super::super) fn tenant_progress(&self, index: u32) -> Progress {
