@@ -91,16 +91,16 @@ impl Office {
     }
 
     /// To the end of what is there, and of what was ordered back. Returns what was done.
-    fn run(&self, mended: bool) -> Vec<String> {
+    fn run(&self, fixed: bool) -> Vec<String> {
         block_on(async {
             let letters = open(self.letters()).await.unwrap();
-            let done = self.run_with(letters.clone(), mended).await;
+            let done = self.run_with(letters.clone(), fixed).await;
             letters.close().await.unwrap();
             done
         })
     }
 
-    async fn run_with(&self, letters: FileLog, mended: bool) -> Vec<String> {
+    async fn run_with(&self, letters: FileLog, fixed: bool) -> Vec<String> {
         let log = open(self.permits()).await.unwrap();
         let done = Arc::new(Mutex::new(Vec::new()));
         let effects = Arc::clone(&done);
@@ -108,8 +108,8 @@ impl Office {
             let payload = String::from_utf8_lossy(turn.payload()).into_owned();
             let group = turn.group().map(GroupKey::to_string).unwrap_or_default();
             let result = match payload.split(' ').next() {
-                Some("bad") if !mended => Err(Failure::permanent("no such case")),
-                Some("torn") if !mended => Err(Failure::corrupt("not a number")),
+                Some("bad") if !fixed => Err(Failure::permanent("no such case")),
+                Some("torn") if !fixed => Err(Failure::corrupt("not a number")),
                 _ => {
                     effects.lock().unwrap().push(format!("{group} {payload}"));
                     Ok(())
@@ -336,7 +336,7 @@ fn single_letters_are_skipped_or_get_another_payload() {
         "the record of key \"b\" at partition 0, offset 1 will have a payload of 2 bytes"
     ));
     office.ask(&format!("parked skip {}", places[1]));
-    let file = office.0.path().join("mended");
+    let file = office.0.path().join("fixed");
     std::fs::write(&file, b"\xffmended").unwrap();
     office.ask(&format!("parked supersede {} --file {}", places[2], file.display()));
     let shown = office.json("parked show b");

@@ -23,7 +23,7 @@ fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer()
     assert_eq!((shop.done_of("a").len(), shop.done_of("b").len()), (1, 5));
     assert_eq!(shop.letters(&parked), ["4 parked"]);
     // Ordered back while nobody runs; newer records are there by then.
-    shop.mend();
+    shop.fix_handler();
     assert_eq!(shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap(), 4);
     shop.send(5..7);
     let summary = shop.run(Policy::park(parked.clone())).unwrap();
@@ -69,7 +69,7 @@ fn a_group_comes_back_while_its_consumer_runs_and_new_records_wait_behind_it() {
         let run = consumer.run(move |turn| own.clone().handle(turn));
         let person = async {
             shop.world.sleep(ms(500)).await;
-            shop.mend();
+            shop.fix_handler();
             let letters = Letters::new(parked.clone());
             assert_eq!(letters.redrive("a").await.unwrap(), 3);
             // In the middle of it, more comes.
@@ -90,7 +90,7 @@ fn a_group_comes_back_while_its_consumer_runs_and_new_records_wait_behind_it() {
 fn what_is_ordered_while_a_partition_is_being_claimed_comes_back() {
     let (shop, parked, dead) = (Shop::new(&["a:0"]), MemoryLog::new(1), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     let consumer = shop
         .builder(Policy::park(parked.clone()))
         .on_exhausted_of(Class::Corrupt, Policy::dead_letter(slow_log(&shop.world, dead)))
@@ -117,7 +117,7 @@ fn what_waits_is_found_though_its_log_got_more_partitions() {
     parked.show(2);
     shop.send(3..4);
     assert_eq!(shop.run(Policy::park(parked.clone())).unwrap().records_parked, 3);
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(async {
         let letters = Letters::new(parked.clone());
         for waiting in letters.list().await.unwrap() {
@@ -145,7 +145,7 @@ fn what_is_ordered_back_as_soon_as_it_is_there_comes_back() {
             while letters.list().await.unwrap().is_empty() {
                 shop.world.sleep(ms(1)).await;
             }
-            shop.mend();
+            shop.fix_handler();
             letters.redrive("a").await.unwrap();
             shop.world.sleep(ms(5_000)).await;
             assert_eq!(letters.list().await.unwrap(), []);
@@ -160,7 +160,7 @@ fn what_is_ordered_back_as_soon_as_it_is_there_comes_back() {
 fn nothing_of_a_parked_group_runs_before_it_is_known_what_waits_there() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.send(3..4);
     // The records are there long before the log of letters has answered.
     shop.run(Policy::park(slow_log(&shop.world, parked.clone()))).unwrap();
@@ -185,7 +185,7 @@ fn what_fails_again_waits_on_with_its_attempts_and_what_is_behind_it() {
     let found = shop.world.block_on(letters.show("a")).unwrap();
     assert_eq!(found.iter().map(|(_, letter)| letter.attempts).collect::<Vec<_>>(), [1, 0]);
     assert_eq!(shop.world.block_on(letters.list()).unwrap()[0].head, found[0].1);
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(letters.redrive_all()).unwrap();
     shop.run(Policy::park(parked)).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
@@ -232,7 +232,7 @@ fn a_record_that_fails_while_its_group_comes_back_becomes_a_letter_behind_the_ot
             shop.world.sleep(ms(2)).await;
             letters.redrive("a").await.unwrap();
             shop.world.sleep(ms(8)).await;
-            shop.mend();
+            shop.fix_handler();
             shop.world.sleep(ms(2_000)).await;
             assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
             assert_eq!(letters.list().await.unwrap()[0].letters, 3);
@@ -268,7 +268,7 @@ fn a_group_that_waits_in_two_logs_goes_on_when_both_have_let_it_go() {
         (shop.letters(&dead), shop.letters(&parked)),
         (vec!["1 dead".into()], vec!["2 parked".into()])
     );
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(dead.clone()).redrive("a")).unwrap();
     shop.send(3..5);
     run();
@@ -288,7 +288,7 @@ fn what_comes_back_from_two_logs_is_never_in_two_turns_of_a_group_at_once() {
         let (parked, dead) = (MemoryLog::new(1), MemoryLog::new(1));
         let run = || run_with_two_logs(&shop, &parked, &dead, slow);
         run();
-        shop.mend();
+        shop.fix_handler();
         for log in [&parked, &dead] {
             shop.world.block_on(Letters::new(log.clone()).redrive_all()).unwrap();
         }
@@ -305,7 +305,7 @@ fn what_comes_back_from_two_logs_is_never_in_two_turns_of_a_group_at_once() {
 fn dead_letters_come_back_too_and_their_group_waits_for_them() {
     let (shop, dead) = (Shop::new(&["a:0", "a:1"]), MemoryLog::new(1));
     shop.run(Policy::dead_letter(dead.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(dead.clone()).redrive("a")).unwrap();
     shop.send(3..5);
     shop.run(Policy::dead_letter(dead)).unwrap();
@@ -316,7 +316,7 @@ fn dead_letters_come_back_too_and_their_group_waits_for_them() {
 fn a_dead_letter_comes_back_before_anything_newer_however_many_others_come() {
     let (shop, dead) = (Shop::new(&["a:0", "b:0", "c:0"]), MemoryLog::new(1));
     shop.run(Policy::dead_letter(dead.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(dead.clone()).redrive_all()).unwrap();
     shop.send(3..5);
     // While the letters of one partition are read, those of the other wait.
@@ -332,7 +332,7 @@ fn two_redrives_at_once_bring_each_letter_back_once() {
     let (letters, builder) = (Letters::new(parked.clone()), shop.builder(Policy::park(parked)));
     let summary = beside(&shop, builder, |shop, handle| async move {
         shop.world.sleep(ms(500)).await;
-        shop.mend();
+        shop.fix_handler();
         let both = futures::join!(letters.redrive("a"), letters.redrive_all());
         assert_eq!((both.0.unwrap(), both.1.unwrap()), (3, 3));
         // The first letter is done by then, the second runs.

@@ -71,7 +71,7 @@ fn a_record_whose_letter_was_never_written_runs_again_after_a_crash() {
     assert!(crashed);
     assert_eq!(shop.done_of("b").len() + shop.done_of("c").len(), 6);
     shop.world = Virtual::new();
-    shop.mend();
+    shop.fix_handler();
     shop.run(Policy::dead_letter(dead)).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
 }
@@ -185,7 +185,7 @@ fn a_crash_between_a_letter_and_the_progress_leaves_one_letter_and_runs_nothing_
         assert!(matches!(select(pin!(run), crash).await, Either::Right(_)));
     });
     assert_eq!(shop.letters(&dead), ["1 dead"]);
-    shop.mend();
+    shop.fix_handler();
     shop.run(Policy::dead_letter(dead.clone())).unwrap();
     assert_eq!(
         (shop.done_of("a").join(" "), shop.letters(&dead)),
@@ -197,7 +197,7 @@ fn a_crash_between_a_letter_and_the_progress_leaves_one_letter_and_runs_nothing_
 fn letters_come_back_whole_though_their_own_log_was_trimmed() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     let everything = Offset::new(u64::MAX);
     (0..2).for_each(|number| shop.log.trim(Partition::new(number), everything).unwrap());
     shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
@@ -212,7 +212,7 @@ fn a_redrive_continues_after_a_loss_that_was_accepted() {
     let builder = shop.builder(Policy::park(parked.clone())).abandon_letters();
     beside(&shop, builder, |shop, handle| async move {
         shop.world.sleep(ms(500)).await;
-        shop.mend();
+        shop.fix_handler();
         let (_, second) = letters.show("a").await.unwrap()[1].0;
         parked.trim(Partition::new(0), second).unwrap();
         letters.redrive("a").await.unwrap();
@@ -238,7 +238,7 @@ fn a_parked_group_stays_parked_when_its_partition_moves_and_comes_back_at_the_ne
     shop.world.block_on(async {
         let person = async {
             shop.world.sleep(ms(500)).await;
-            shop.mend();
+            shop.fix_handler();
             one.shutdown().await;
             fill(shop.log.clone(), [("a".to_owned(), "3".to_owned())]).await;
             shop.world.sleep(ms(500)).await;
@@ -265,7 +265,7 @@ fn a_redrive_that_was_cut_in_the_middle_goes_on_at_the_next_owner() {
         let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
         shop.send(3..12);
         shop.run(Policy::park(parked.clone())).unwrap();
-        shop.mend();
+        shop.fix_handler();
         shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
         for _ in 0..3 {
             let consumer = shop.builder(Policy::park(parked.clone())).build().unwrap();
@@ -320,7 +320,7 @@ fn a_discard_survives_a_claim_that_commits_nothing_over_overflowed_progress() {
     };
     crash(&mut shop, ms(1));
     assert_eq!(shop.world.block_on(Letters::new(parked.clone()).discard("a")).unwrap(), 2);
-    shop.mend();
+    shop.fix_handler();
     crash(&mut shop, ms(5_000));
     shop.run_with(builder(&shop, ms(1))).unwrap();
     assert_eq!(shop.done_of("a"), ["0"]);

@@ -106,7 +106,7 @@ fn nothing_is_lost_or_reordered_and_everything_expires_in_the_end() {
             *sent = shop.world.block_on(run_and_kill(shop, &log, *sent, random));
         }
         for (shop, sent) in &shops {
-            shop.mend();
+            shop.fix_handler();
             // The crash guard may park a record in the first run.
             for _ in 0..2 {
                 shop.world.block_on(Letters::new(log.clone()).redrive_all()).unwrap();

@@ -47,7 +47,7 @@ fn a_partition_that_does_not_answer_keeps_no_letter_of_another_waiting() {
 fn a_partition_that_does_not_answer_keeps_no_group_of_another_from_coming_home() {
     let (shop, parked) = (Shop::new(&["a:0", "b:0", "c:0"]), MemoryLog::new(2));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
     shop.send(3..4);
     let silent = Arc::new(AtomicBool::new(false));
@@ -72,7 +72,7 @@ fn a_partition_that_does_not_answer_keeps_no_group_of_another_from_coming_home()
 fn a_run_ends_though_the_log_of_letters_does_not_answer() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
     let silent = Arc::new(AtomicBool::new(false));
     let policy = Policy::park(silent_log(parked.clone(), Arc::clone(&silent)));
@@ -132,7 +132,7 @@ fn a_letter_is_looked_for_before_it_is_written_again() {
             handle.shutdown().await;
         });
         assert_eq!((written(&shop, &log), shop.letters(&log)), (3, vec!["3 parked".to_owned()]));
-        shop.mend();
+        shop.fix_handler();
         shop.world.block_on(Letters::new(log.clone()).redrive_all()).unwrap();
         for _ in 0..2 {
             shop.run(Policy::park(log.clone())).unwrap();
@@ -156,7 +156,7 @@ fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
         parked.set(Some(ErrorKind::Unknown));
         fill(shop.log.clone(), [("a".to_owned(), "3".to_owned())]).await;
         shop.world.sleep(ms(10)).await;
-        shop.mend();
+        shop.fix_handler();
         Letters::new(parked.log.clone()).redrive("a").await.unwrap();
         shop.world.sleep(ms(10)).await;
         parked.set(None);
@@ -181,7 +181,7 @@ fn an_order_that_comes_while_a_letter_is_under_way_is_obeyed_whatever_becomes_of
         parked.set(Some(ErrorKind::Unknown));
         fill(shop.log.clone(), [("a".to_owned(), "3".to_owned())]).await;
         shop.world.sleep(ms(50)).await;
-        shop.mend();
+        shop.fix_handler();
         Letters::new(parked.log.clone()).redrive("a").await.unwrap();
         shop.world.sleep(ms(10)).await;
         parked.set(None);
@@ -204,7 +204,7 @@ fn a_record_that_is_too_large_for_a_letter_stays_and_so_does_what_is_behind_it()
     run();
     run();
     assert_eq!(shop.letters(&parked.inner), ["3 parked"]);
-    shop.mend();
+    shop.fix_handler();
     shop.world.block_on(Letters::new(parked.inner.clone()).redrive("a")).unwrap();
     run();
     assert_eq!(shop.done_of("a"), ["0", "1", "2", &big, "4"]);
@@ -244,7 +244,7 @@ fn a_letter_counts_for_nothing_without_the_one_before_it() {
         shop.world.block_on(async { drop(select(pin!(run), pin!(end)).await) });
         assert!(has_refused.load(Ordering::SeqCst), "it took everything");
         shop.world = Virtual::new();
-        shop.mend();
+        shop.fix_handler();
         shop.world.block_on(Letters::new(log.clone()).redrive_all()).unwrap();
         for _ in 0..2 {
             shop.run(Policy::park(log.clone())).unwrap();
@@ -272,7 +272,7 @@ fn what_fails_again_is_remembered_though_the_log_was_full_just_then() {
     let found = shop.world.block_on(Letters::new(log.clone()).show("a")).unwrap();
     assert_eq!(found.iter().map(|(_, letter)| letter.attempts).collect::<Vec<_>>(), [2, 0, 0]);
     // The order was obeyed, and is not in force any more.
-    shop.mend();
+    shop.fix_handler();
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.done_of("a"), [""; 0]);
 }
@@ -281,7 +281,7 @@ fn what_fails_again_is_remembered_though_the_log_was_full_just_then() {
 fn nothing_of_a_partition_runs_before_its_log_of_letters_has_answered() {
     let (shop, parked) = (Shop::new(&["a:1"]), FaultyLog::new());
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.send(3..4);
     parked.set(Some(ErrorKind::Unavailable));
     beside(&shop, shop.builder(Policy::park(parked.clone())), |shop, handle| async move {

@@ -17,10 +17,10 @@ fn letters_can_be_discarded_skipped_and_given_another_payload() {
     shop.world.block_on(async {
         assert_eq!(letters.discard("b").await.unwrap(), 3);
         let found = letters.show("a").await.unwrap();
-        letters.supersede(found[0].0, Some("mended".into())).await.unwrap();
+        letters.supersede(found[0].0, Some("fixed".into())).await.unwrap();
         letters.skip(found[1].0).await.unwrap();
         let found = letters.show("a").await.unwrap();
-        assert_eq!(found[0].1.stored.payload(), b"mended");
+        assert_eq!(found[0].1.stored.payload(), b"fixed");
         assert_eq!(found.iter().map(|(_, a)| a.skipped).collect::<Vec<_>>(), [false, true, false]);
         letters.redrive("a").await.unwrap();
         let nobody = letters.redrive("b").await.unwrap_err();
@@ -30,7 +30,7 @@ fn letters_can_be_discarded_skipped_and_given_another_payload() {
     shop.run(Policy::park(parked.clone())).unwrap();
     assert_eq!(
         (shop.done_of("a"), shop.done_of("b")),
-        (vec!["mended".into(), "2".into(), "3".into()], vec!["3".into()])
+        (vec!["fixed".into(), "2".into(), "3".into()], vec!["3".into()])
     );
     assert!(shop.letters(&parked).is_empty());
 }

@@ -30,7 +30,7 @@ fn a_blocked_group_waits_for_a_person_and_only_that_group() {
     assert_eq!((shop.done_of("a"), summary.groups_blocked), (vec!["0".to_owned()], 1));
     assert_eq!(shop.done_of("b").len() + shop.done_of("c").len(), 6);
     // The next run tries it again, and goes on where it was.
-    shop.mend();
+    shop.fix_handler();
     shop.run(Policy::Block).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
 }
@@ -47,7 +47,7 @@ fn a_blocked_group_that_is_released_is_tried_again_at_once() {
             shop.world.sleep(ms(500)).await;
             assert!(handle.explain("a").unwrap().to_string().starts_with("blocked"));
             assert!(!handle.retry_blocked("b"));
-            shop.mend();
+            shop.fix_handler();
             assert!(handle.retry_blocked("a"));
             shop.world.sleep(ms(500)).await;
             handle.shutdown().await;
@@ -84,7 +84,7 @@ fn a_run_that_does_not_know_where_groups_wait_lets_nothing_pass_them() {
             assert!(error.to_string().contains(name), "{error}");
         }
         assert_eq!(shop.done_of("a"), ["0"]);
-        shop.mend();
+        shop.fix_handler();
         shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
         shop.run(policy(parked)).unwrap();
         assert_eq!(shop.done_of("a"), ["0", "1", "2", "3"]);
@@ -188,7 +188,7 @@ fn what_follows_a_dead_record_goes_there_too_until_it_comes_back_or_is_released(
     shop.run(Policy::cascade(dead.clone())).unwrap();
     assert_eq!((shop.done_of("a").len(), shop.done_of("b").len()), (0, 0));
     assert_eq!(shop.letters(&dead), ["3 cascaded", "3 cascaded"]);
-    shop.mend();
+    shop.fix_handler();
     let letters = Letters::new(dead.clone());
     shop.world.block_on(letters.redrive("a")).unwrap();
     assert_eq!(shop.world.block_on(letters.bypass("b")).unwrap(), 3);
@@ -245,7 +245,7 @@ fn progress_passes_a_record_only_once_its_letter_is_durable() {
 fn another_policy_with_the_same_log_keeps_to_what_lies_there() {
     let (shop, letters) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(letters.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.send(3..4);
     shop.run(Policy::dead_letter(letters.clone())).unwrap();
     assert_eq!((shop.done_of("a").len(), shop.letters(&letters)), (0, vec!["4 parked".into()]));

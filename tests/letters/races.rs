@@ -51,7 +51,7 @@ impl Command {
 fn parked() -> (Shop, MemoryLog, Letters) {
     let (shop, log) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(log.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     (shop, log.clone(), Letters::new(log))
 }
 
@@ -153,7 +153,7 @@ fn a_record_that_fails_after_a_discard_or_release_parks_its_group_again() {
             shop.world.sleep(ms(5_000)).await;
             handle.shutdown().await;
         });
-        shop.mend();
+        shop.fix_handler();
         shop.send(5..6);
         shop.run(Policy::park(log)).unwrap();
         assert_eq!(shop.done_of("a"), [""; 0], "{command:?}");
@@ -212,7 +212,7 @@ fn a_later_redrive_does_not_undo_a_discard() {
         (Shop { log: MemoryLog::new(1), ..Shop::new(&["a:0", "b:0"]) }, MemoryLog::new(1));
     shop.send(0..2);
     shop.run(Policy::park(log.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     let letters = Letters::new(log.clone());
     assert_eq!(shop.world.block_on(letters.discard("a")).unwrap(), 2);
     assert_eq!(shop.world.block_on(letters.redrive_all()).unwrap(), 2);
@@ -298,7 +298,7 @@ fn a_redrive_requested_during_a_failing_attempt_runs_the_letter_again() {
         shop.world.sleep(ms(2)).await;
         letters.redrive("a").await.unwrap();
         shop.world.sleep(ms(5)).await;
-        shop.mend();
+        shop.fix_handler();
         shop.world.sleep(ms(500)).await;
         handle.shutdown().await;
     });
@@ -341,7 +341,7 @@ fn a_turn_that_hangs_delays_the_redrive_of_no_other_group() {
     let (shop, log) = (Shop { log: MemoryLog::new(1), ..Shop::new(&bad) }, MemoryLog::new(1));
     shop.send(0..1);
     shop.run(Policy::dead_letter(log.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     let letters = Letters::new(log.clone());
     let consumer = shop.builder(Policy::dead_letter(log)).build().unwrap();
     let handle = consumer.handle();

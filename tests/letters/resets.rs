@@ -36,7 +36,7 @@ fn reset(shop: &Shop, to: u64) {
 }
 
 fn redrive(shop: &Shop, log: &MemoryLog, group: &str) {
-    shop.mend();
+    shop.fix_handler();
     block_on(Letters::new(log.clone()).redrive(group)).unwrap();
     shop.run(Policy::park(log.clone())).unwrap();
 }
@@ -56,7 +56,7 @@ fn a_reset_retires_waiting_dead_letters_and_reports_them() {
     for policy in POLICIES {
         let (shop, log) = shop(&["a:1"]);
         shop.run(policy(log.clone())).unwrap();
-        shop.mend();
+        shop.fix_handler();
         reset(&shop, 0);
         shop.run(policy(log.clone())).unwrap();
         assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
@@ -83,7 +83,7 @@ fn a_group_with_a_dead_letter_below_the_new_position_stays_parked() {
     for position in [1, 4, 9] {
         let (shop, log) = shop(&["a:0"]);
         shop.run(Policy::park(log.clone())).unwrap();
-        shop.mend();
+        shop.fix_handler();
         reset(&shop, position);
         shop.run(Policy::park(log.clone())).unwrap();
         assert_eq!(shop.done_of("a"), [""; 0]);
@@ -97,7 +97,7 @@ fn a_group_with_a_dead_letter_below_the_new_position_stays_parked() {
 fn a_dead_letter_whose_source_record_is_gone_survives_a_reset() {
     let (shop, log) = shop(&["a:0"]);
     shop.run(Policy::park(log.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.log.trim(Partition::new(0), Offset::new(2)).unwrap();
     reset(&shop, 0);
     let builder = shop.builder(Policy::park(log.clone()));
@@ -142,7 +142,7 @@ fn a_restored_store_that_reuses_an_epoch_skips_nothing() {
     let (key, epoch, saved) = claim(&shop);
     shop.send(3..6);
     shop.run(Policy::park(log.clone())).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.store = MemoryStore::new();
     block_on(shop.store.claim(&key, epoch, Some(Offset::ZERO))).unwrap();
     block_on(shop.store.commit(&[Commit { key: &key, epoch, progress: &saved }])).unwrap();

@@ -29,7 +29,7 @@ fn offsets(shop: &Shop) -> SubscriptionOffsets {
 
 fn seek(shop: &Shop, to: u64) {
     block_on(offsets(shop).seek(SeekTo::Offset(Offset::new(to))).execute()).unwrap();
-    shop.mend();
+    shop.fix_handler();
     shop.done.lock().unwrap().clear();
 }
 
@@ -101,7 +101,7 @@ fn lost_parked_records_are_still_reported_after_a_seek_and_can_be_replayed() {
 fn a_skip_after_a_crash_keeps_parked_groups_parked() {
     let (mut shop, log) = shop(&["a:0"]);
     crash_after_parking(&mut shop, &log);
-    shop.mend();
+    shop.fix_handler();
     shop.done.lock().unwrap().clear();
     let skip = offsets(&shop).skip(Partition::new(0), Offset::new(4));
     assert!(!block_on(skip.execute()).unwrap().was_finished);
@@ -144,7 +144,7 @@ fn dead_letters_come_back_when_a_seek_abandons_their_replay() {
                 shop.run(policy(log.clone())).unwrap();
             }
             assert_eq!(shop.done_of("a"), [""; 0]);
-            shop.mend();
+            shop.fix_handler();
             block_on(Letters::new(log.clone()).redrive_all()).unwrap();
             shop.run(policy(log)).unwrap();
             assert_eq!(shop.done_of("a").join(" "), left, "{replayed} replayed, then to {to}");
@@ -340,7 +340,7 @@ fn letters_come_back_when_retention_passes_a_running_replay() {
 fn a_record_before_a_parked_one_is_not_repeated_after_its_redrive() {
     let (mut shop, log) = shop(&["a:1"]);
     crash_after_parking(&mut shop, &log);
-    shop.mend();
+    shop.fix_handler();
     block_on(Letters::new(log.clone()).redrive("a")).unwrap();
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);

@@ -16,7 +16,7 @@ pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A subscription whose handler fails permanently at some records, until `mend` is called.
+/// A subscription whose handler fails permanently at some records, until `fix_handler` is called.
 #[derive(Clone)]
 pub(crate) struct Shop {
     pub world: Virtual,
@@ -52,7 +52,7 @@ impl Shop {
         self.world.block_on(fill(self.log.clone(), records));
     }
 
-    pub(crate) fn mend(&self) {
+    pub(crate) fn fix_handler(&self) {
         self.break_at(&[]);
     }
 

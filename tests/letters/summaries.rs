@@ -53,7 +53,7 @@ impl Parked {
 
     #[track_caller]
     fn assert_redrive(&self, group: &str, records: u32) {
-        self.shop.mend();
+        self.shop.fix_handler();
         block_on(self.letters.redrive(group)).unwrap();
         self.run();
         assert_eq!(self.shop.done_of(group), numbers(records));
@@ -114,7 +114,7 @@ fn a_reset_retires_summarized_letters() {
     let (epoch, _) = block_on(store.claim(key, Epoch::FIRST, None)).unwrap().unwrap();
     block_on(store.commit(&[Commit { key, epoch, progress: &Progress::at(Offset::ZERO) }]))
         .unwrap();
-    parked.shop.mend();
+    parked.shop.fix_handler();
     parked.run();
     assert_eq!(parked.shop.done_of("a"), numbers(100));
     assert_eq!(parked.shop.letters(&parked.log.inner), [""; 0]);

@@ -23,7 +23,7 @@ fn run(shop: &Shop, log: &MemoryLog) {
 fn parked() -> (Shop, MemoryLog, Letters) {
     let (shop, log) = (Shop::new(&["a:0", "b:0", "c:0"]), MemoryLog::new(2));
     run(&shop, &log);
-    shop.mend();
+    shop.fix_handler();
     (shop, log.clone(), Letters::new(log))
 }
 

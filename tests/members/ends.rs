@@ -120,12 +120,12 @@ fn a_run_to_the_end_waits_for_the_others_once_and_not_for_what_is_written_since(
 fn a_group_that_is_released_while_a_run_to_the_end_waits_is_its_part_again() {
     let site = Site::new(2);
     let slow = Slow::of(&site);
-    let mended = Arc::new(AtomicBool::new(false));
-    let (world, is_mended) = (site.world.clone(), Arc::clone(&mended));
+    let fixed = Arc::new(AtomicBool::new(false));
+    let (world, is_fixed) = (site.world.clone(), Arc::clone(&fixed));
     let handler = move |_: Turn| {
-        let (world, is_mended) = (world.clone(), is_mended.load(Ordering::SeqCst));
+        let (world, is_fixed) = (world.clone(), is_fixed.load(Ordering::SeqCst));
         async move {
-            if !is_mended {
+            if !is_fixed {
                 return Err(Failure::permanent("on purpose"));
             }
             world.sleep(ms(80)).await;
@@ -146,15 +146,15 @@ fn a_group_that_is_released_while_a_run_to_the_end_waits_is_its_part_again() {
             }
             let run = builder().membership(slow.clone()).until_end().build().unwrap();
             let handle = run.handle();
-            let mend = async {
+            let fix = async {
                 while slow.asked.load(Ordering::SeqCst) == 0 {
                     site.world.sleep(ms(1)).await;
                 }
                 site.world.sleep(ms(50)).await;
-                mended.store(true, Ordering::SeqCst);
+                fixed.store(true, Ordering::SeqCst);
                 assert!(handle.retry_blocked("bad"));
             };
-            let ended = futures::join!(run.run(handler.clone()), mend).0.unwrap();
+            let ended = futures::join!(run.run(handler.clone()), fix).0.unwrap();
             assert_eq!(ended.records_done, 2);
             stays.shutdown().await;
         };

@@ -27,7 +27,7 @@ pub(crate) async fn run(
     args: &Args,
     consumer: ConsumerBuilder,
     poison: &Poison,
-    mended: bool,
+    fixed: bool,
     out: Writer,
     interrupt: &Interrupt,
 ) -> Result<Ran, BoxError> {
@@ -36,7 +36,7 @@ pub(crate) async fn run(
     let archive = Arc::new(Archive {
         work: args.work(),
         poison: poison.clone(),
-        mended,
+        fixed,
         out,
         started: Instant::now(),
         others: Mutex::default(),
@@ -61,7 +61,7 @@ static BEGUN: Once = Once::new();
 struct Archive {
     work: Duration,
     poison: Poison,
-    mended: bool,
+    fixed: bool,
     out: Writer,
     started: Instant,
     others: Mutex<Duration>,
@@ -79,7 +79,7 @@ impl Archive {
             let until = Bare.now() + self.work;
             poll_fn(|cx| timer.poll_at(until, cx)).await;
         }
-        if self.poison.is_bad(row) && !self.mended {
+        if self.poison.is_bad(row) && !self.fixed {
             // A permanent failure is not retried: the policy applies at once.
             return Err(Failure::permanent("the archive refuses this event"));
         }

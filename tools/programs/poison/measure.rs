@@ -27,15 +27,15 @@ pub(crate) async fn others_slowdown(
     for pair in 0..args.measure {
         let mut seconds = [0.0, 0.0];
         // Each is first as often as the other, so that neither has the warmer machine.
-        for mended in [pair % 2 == 0, pair % 2 == 1] {
+        for fixed in [pair % 2 == 0, pair % 2 == 1] {
             // A subscription of its own reads everything from the start.
-            let consumer = log.subscribe(format!("pair {pair}, mended: {mended}"));
+            let consumer = log.subscribe(format!("pair {pair}, fixed: {fixed}"));
             let consumer = consumer.on_exhausted(args.policy.into_log(&letters));
-            let ran = flow::run(args, consumer, poison, mended, out.writer()?, interrupt).await?;
+            let ran = flow::run(args, consumer, poison, fixed, out.writer()?, interrupt).await?;
             if interrupt.is_set() {
                 return Ok(None);
             }
-            seconds[usize::from(mended)] = ran.others.as_secs_f64();
+            seconds[usize::from(fixed)] = ran.others.as_secs_f64();
         }
         let [with_bad, without] = seconds;
         ratios.push(with_bad / without);

@@ -249,7 +249,7 @@ fn partitions_that_are_added_are_read_too() {
 /// broker has it, between others that are sound.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_damaged_record_ends_the_run_and_is_still_there_when_it_is_mended() {
+fn a_damaged_record_ends_the_run_and_is_still_there_when_it_is_repaired() {
     let brokers = crate::support::broker();
     let state = crate::support::variable("PROCESSION_KAFKA_STATE").expect("scripts/kafka sets it");
     let site = Site::new(&brokers, "damaged", 1);

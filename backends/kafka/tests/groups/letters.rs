@@ -20,7 +20,7 @@ use crate::support::{Admin, Member, PATIENCE, Site};
 struct Shop {
     site: Site,
     letters: Site,
-    mended: Arc<AtomicBool>,
+    fixed: Arc<AtomicBool>,
     /// Offsets of the group that fails, in the order in which they were done.
     done: Arc<Mutex<Vec<u64>>>,
     warnings: Arc<Mutex<Vec<Warning>>>,
@@ -36,7 +36,7 @@ impl Shop {
         Self {
             site: Site::new(brokers, purpose, 4),
             letters: Site::new(brokers, "letters", 3),
-            mended: Arc::default(),
+            fixed: Arc::default(),
             done: Arc::default(),
             warnings: Arc::default(),
         }
@@ -58,7 +58,7 @@ impl Shop {
             if turn.group().is_none_or(|group| group != BAD) {
                 return ready(Ok(()));
             }
-            if turn.payload() == b"0" && !shop.mended.load(Ordering::SeqCst) {
+            if turn.payload() == b"0" && !shop.fixed.load(Ordering::SeqCst) {
                 return ready(Err(Failure::permanent("no such case")));
             }
             shop.done.lock().unwrap().push(turn.offset().get());
@@ -77,8 +77,8 @@ impl Shop {
         Member::start(consumer, |consumer| block_on(consumer.run(handler)))
     }
 
-    fn mend(&self) {
-        self.mended.store(true, Ordering::SeqCst);
+    fn fix_handler(&self) {
+        self.fixed.store(true, Ordering::SeqCst);
     }
 
     /// What waits, in words.
@@ -107,7 +107,7 @@ fn a_dead_letter_lies_in_its_topic_and_comes_back_before_anything_newer() {
     let found = block_on(shop.letters().show(BAD)).unwrap();
     assert_eq!(found[0].1.error.as_deref(), Some("permanent failure: no such case"));
     assert_eq!(found[0].1.stored.payload(), b"0");
-    shop.mend();
+    shop.fix_handler();
     assert_eq!(block_on(shop.letters().redrive(BAD)).unwrap(), 1);
     shop.site.fill(GROUPS, 2);
     assert_eq!(shop.run("m2", Policy::dead_letter).records_redriven, 1);
@@ -126,7 +126,7 @@ fn a_parked_group_waits_through_a_restart_and_comes_back_in_order() {
     shop.site.fill(GROUPS, 2);
     assert_eq!(shop.run("m2", Policy::park).records_parked, 2);
     assert_eq!(shop.waiting(), [(5, LetterKind::Parked)]);
-    shop.mend();
+    shop.fix_handler();
     block_on(shop.letters().redrive(BAD)).unwrap();
     shop.site.fill(GROUPS, 1);
     assert_eq!(shop.run("m3", Policy::park).records_redriven, 5);
@@ -149,7 +149,7 @@ fn who_takes_a_partition_over_keeps_its_parked_group_and_brings_it_back() {
     shop.site.fill(GROUPS, 2);
     second.wait("newer records behind it", |handle| handle.counts().records_parked == 2);
     assert!(shop.done.lock().unwrap().is_empty());
-    shop.mend();
+    shop.fix_handler();
     let ordered = Instant::now();
     block_on(shop.letters().redrive(BAD)).unwrap();
     second.wait("return", |handle| handle.counts().records_redriven == 5);
@@ -186,7 +186,7 @@ fn letters_stay_in_reach_when_their_topic_gets_more_partitions() {
     member.leave();
     append(4, 5);
     assert_eq!(shop.run("m2", Policy::park).records_parked, 1);
-    shop.mend();
+    shop.fix_handler();
     block_on(shop.letters().redrive(BAD)).unwrap();
     assert_eq!(shop.run("m3", Policy::park).records_redriven, 5);
     assert!(shop.done.lock().unwrap().is_sorted());

@@ -41,7 +41,7 @@ pub(super) struct Supervisor {
     pub(super) plant: Option<Plant>,
     pub(super) verbose: bool,
     pub(super) over: Ending,
-    /// Handlers are mended from now on.
+    /// Handlers are fixed from now on.
     pub(super) calm: AtomicBool,
     histories: Vec<TopicHistory>,
     lives: AtomicU64,

@@ -98,7 +98,7 @@ pub(crate) fn keep(world: &Arc<World>, kind: Kind) {
 }
 
 /// Handles everything there is, with two members of each subscription, and brings back what failed for
-/// good before: its handlers are mended.
+/// good before: its handlers are fixed.
 pub(crate) fn drain(world: &Arc<World>) -> Result<(), BoxError> {
     let mut random = Rng::with_seed(world.life.seed);
     let letters = Letters::new(world.letters.clone());
