@@ -72,15 +72,21 @@ impl Resolution {
             let (offset, group) = (letter.stored.offset, letter.stored.key().cloned());
             let record = source.get(&offset);
             if offset >= end || record.is_some_and(|record| *record != letter.fingerprint) {
-                resolution.displaced.extend(letter.waits.then_some(letter));
+                if letter.waits {
+                    resolution.displaced.push(letter);
+                }
             } else if letter.is_skipped {
-                resolution.retired.extend(letter.waits.then_some(letter));
+                if letter.waits {
+                    resolution.retired.push(letter);
+                }
             } else if letter.from_crash {
                 resolution.absorbed.push(letter);
             } else if letter.waits && record.is_none() {
                 // It is the only copy. Earlier records of its group must stay in front of it.
-                still_held.extend(letter.kind.holds().then_some(group));
-                resolution.still_held.extend(letter.kind.holds().then_some(letter));
+                if letter.kind.holds() {
+                    still_held.insert(group);
+                    resolution.still_held.push(letter);
+                }
             } else if letter.waits && still_held.contains(&group) {
                 resolution.not_replayed.push(Uncovered { waits: false, ..letter.clone() });
                 resolution.still_held.push(letter);

@@ -70,7 +70,9 @@ pub(crate) async fn unfinished_letters(
         Some((_, ControlRecord::Claimed { epoch })) if last.epoch < Some(epoch) => {
             let next = ClaimLists { epoch: Some(epoch), ..ClaimLists::default() };
             let previous = std::mem::replace(&mut last, next);
-            claims.extend((stored.offset != lists_from).then_some(previous));
+            if stored.offset != lists_from {
+                claims.push(previous);
+            }
         }
         Some((_, ControlRecord::Retired { letters })) => {
             for (from, to) in letters.iter() {

@@ -149,9 +149,8 @@ pub(crate) fn exec_in_mount_namespace(
 
     let root: &[&str] = &["--mount", "--propagation", "private"];
     let user: &[&str] = &["--user", "--map-root-user", "--mount", "--propagation", "private"];
-    let may =
-        |how: &&&[&str]| run(Command::new("unshare").args(**how).args(["--", "true"])).is_ok();
-    let Some(how) = [root, user].iter().find(may).copied() else { return Ok(()) };
+    let works = |how: &[&str]| run(Command::new("unshare").args(how).args(["--", "true"])).is_ok();
+    let Some(how) = [root, user].into_iter().find(|how| works(how)) else { return Ok(()) };
     let me = std::env::current_exe()?;
     Err(Command::new("unshare").args(how).arg("--").arg(me).args(args).exec())
 }

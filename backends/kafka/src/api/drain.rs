@@ -104,8 +104,12 @@ fn left_to_do(progress: &[Option<Progress>], starts: &[Offset], ends: &[Offset])
         let progress = progress.get(partition).cloned().flatten().unwrap_or_default();
         let unfinished = progress.lag(*earliest, *end);
         lag += unfinished;
-        lagging.extend((unfinished > 0).then_some(partition));
-        parked.extend(progress.has_parked_groups().then_some(partition));
+        if unfinished > 0 {
+            lagging.push(partition);
+        }
+        if progress.has_parked_groups() {
+            parked.push(partition);
+        }
     }
     let lagging = listed(&lagging).map(|it| format!("has a lag of {lag} in {it} (let it finish)"));
     let parked = listed(&parked)

@@ -86,7 +86,9 @@ impl ReadAhead {
             let has = |run: &Run| run.partition == partition && (run.from..run.to).contains(&from);
             let earlier = || self.earlier.remove(self.earlier.iter().rposition(has)?);
             let found = self.current.remove(&partition).or_else(earlier);
-            continued.extend(found.is_some().then_some(partition));
+            if found.is_some() {
+                continued.push(partition);
+            }
             let mut run = found.unwrap_or_else(|| Run::new(partition, from, now));
             let skipped = run.records.partition_point(|stored| stored.offset < from);
             self.bytes -= run.records.drain(..skipped).map(|it| bytes(&it)).sum::<usize>();

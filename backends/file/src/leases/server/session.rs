@@ -224,7 +224,9 @@ impl Session {
                     }
                 }
                 LeaseState::Revoked { expires, .. } => {
-                    expired.extend((expires <= now).then_some(number));
+                    if expires <= now {
+                        expired.push(number);
+                    }
                 }
             }
         }

@@ -97,7 +97,9 @@ impl Slot {
             let (permit, waker) = (state.permit.take(), state.waker.take());
             drop(state);
             drop(permit);
-            waker.into_iter().for_each(Waker::wake);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
         }
     }
 }

@@ -112,7 +112,9 @@ impl Server {
                 is_open
             });
             if !stopped {
-                clean_ups.extend((sessions.len() < before).then(|| service.clean_up()));
+                if sessions.len() < before {
+                    clean_ups.push(service.clean_up());
+                }
                 while clean_ups.poll_next_unpin(&mut cx) == Poll::Ready(Some(())) {}
                 announce(
                     service,

@@ -110,7 +110,9 @@ async fn look_up_resizes(
         let moved = later.map(|it| route(it.to)).filter(|it| *it != own);
         let moved = moved.chain(multiples.iter().copied().map(route).filter(|it| *it > own));
         let moved: BTreeSet<_> = moved.collect();
-        job.moved.extend((!moved.is_empty()).then(|| (*at, moved.into_iter().collect())));
+        if !moved.is_empty() {
+            job.moved.insert(*at, moved.into_iter().collect());
+        }
     }
     look_up_earlier(engine, job, letters).await
 }

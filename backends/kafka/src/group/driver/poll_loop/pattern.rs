@@ -206,7 +206,9 @@ impl PollLoop {
             Some(Some(_)) if self.has_stale_client() => true,
             log if kind_of(code) == ErrorKind::NotFound => {
                 // Or it is new, and this client's broker does not know it yet.
-                log.flatten().into_iter().for_each(|log| self.missing.add(log, Instant::now()));
+                if let Some(log) = log.flatten() {
+                    self.missing.add(log, Instant::now());
+                }
                 self.suspect_deletion()
             }
             _ => false,
