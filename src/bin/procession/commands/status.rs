@@ -112,6 +112,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 let offsets = cursor.next.max(*earliest)..*end;
                 isolated.push(describe(&*log, Partition::new(partition), offsets, cursor).await?);
             }
+            isolated.sort_by_key(|it| it.cursor);
             let withheld = appended.get(partition as usize).filter(|appended| *appended > end);
             let (open_transaction, end) = (withheld.map(|_| end.get()), withheld.unwrap_or(end));
             let opaque = progress.and_then(Opaque::of);
