@@ -50,8 +50,8 @@ fn simulation() -> Simulation<Bank> {
 }
 
 fn main() -> ExitCode {
-    let careful = simulation().run(|turn, stage, bank| async move {
-        stage.step().await; // wherever the real handler waits, a crash may come
+    let careful = simulation().run(|turn, context, bank| async move {
+        context.step().await; // wherever the real handler waits, a crash may come
         let stored = turn.record();
         let Books { balances, booked } = &mut *lock(&bank);
         // One transaction: the effect, and the record's id.
@@ -60,8 +60,8 @@ fn main() -> ExitCode {
         }
         Ok::<_, io::Error>(())
     });
-    let hasty = simulation().run(|turn, stage, bank| async move {
-        stage.step().await;
+    let hasty = simulation().run(|turn, context, bank| async move {
+        context.step().await;
         *lock(&bank).balances.entry(group_of(turn.record())).or_default() +=
             amount_of(turn.record());
         Ok::<_, io::Error>(())

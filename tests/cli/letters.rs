@@ -17,20 +17,20 @@ use tempfile::TempDir;
 
 /// What the program did.
 #[derive(Debug)]
-struct Said {
+struct Printed {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-fn run(mut command: Command, input: &str) -> Said {
+fn run(mut command: Command, input: &str) -> Printed {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
     // Who asks nothing reads nothing.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Said { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    Printed { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }
 
 fn procession(words: &str, dir: &Path) -> Command {
@@ -46,24 +46,24 @@ fn open(path: PathBuf) -> OpenOptions {
 
 /// A subscription "archive" of permits whose handler fails permanently at payloads that begin with "bad"
 /// (parked) or "torn" (dead letters), with one log for the letters of both.
-struct Office(TempDir);
+struct Archive(TempDir);
 
-impl Office {
+impl Archive {
     fn new(records: &[(&str, &str)]) -> Self {
-        let office = Self(tempfile::tempdir().unwrap());
-        office.send(records);
-        office
+        let archive = Self(tempfile::tempdir().unwrap());
+        archive.send(records);
+        archive
     }
 
     /// With letters of the groups a (2, parked), b (3, parked) and c (1, dead).
     fn with_letters() -> Self {
         // Keys have no order within one run, so a first run parks b before a.
-        let office = Self::new(&[("a", "0"), ("b", "bad 0")]);
-        assert_eq!(office.run(false), ["a 0"]);
-        office.send(&[("a", "bad 1"), ("c", "torn 0"), ("b", "1")]);
-        office.send(&[("a", "2"), ("c", "1"), ("b", "2")]);
-        assert_eq!(office.run(false), ["c 1"]);
-        office
+        let archive = Self::new(&[("a", "0"), ("b", "bad 0")]);
+        assert_eq!(archive.run(false), ["a 0"]);
+        archive.send(&[("a", "bad 1"), ("c", "torn 0"), ("b", "1")]);
+        archive.send(&[("a", "2"), ("c", "1"), ("b", "2")]);
+        assert_eq!(archive.run(false), ["c 1"]);
+        archive
     }
 
     fn letters(&self) -> PathBuf {
@@ -90,7 +90,7 @@ impl Office {
         });
     }
 
-    /// To the end of what is there, and of what was ordered back. Returns what was done.
+    /// To the end of what is there, and of what was redriven. Returns what was done.
     fn run(&self, fixed: bool) -> Vec<String> {
         block_on(async {
             let letters = open(self.letters()).await.unwrap();
@@ -132,15 +132,15 @@ impl Office {
         done
     }
 
-    fn say(&self, words: &str) -> Said {
+    fn say(&self, words: &str) -> Printed {
         run(procession(words, &self.letters()), "")
     }
 
     /// What it says, which has to work.
     fn ask(&self, words: &str) -> String {
-        let said = self.say(words);
-        assert_eq!((said.code, said.err.as_str()), (Some(0), ""), "{words}: {said:?}");
-        said.out
+        let output = self.say(words);
+        assert_eq!((output.code, output.err.as_str()), (Some(0), ""), "{words}: {output:?}");
+        output.out
     }
 
     fn json(&self, words: &str) -> Vec<Value> {
@@ -150,9 +150,9 @@ impl Office {
 
     /// Refused, with these words among the reasons.
     fn refuses(&self, words: &str, why: &str) {
-        let said = self.say(words);
-        assert_eq!((said.code, said.out.as_str()), (Some(1), ""), "{words}: {said:?}");
-        assert!(said.err.contains(why), "{words}: {}", said.err);
+        let output = self.say(words);
+        assert_eq!((output.code, output.out.as_str()), (Some(1), ""), "{words}: {output:?}");
+        assert!(output.err.contains(why), "{words}: {}", output.err);
     }
 }
 
@@ -160,8 +160,8 @@ impl Office {
 
 #[test]
 fn list_names_every_group_of_its_kind_and_sums_up() {
-    let office = Office::with_letters();
-    let list = office.ask("parked list");
+    let archive = Archive::with_letters();
+    let list = archive.ask("parked list");
     let lines: Vec<&str> = list.lines().collect();
     assert!(lines[0].starts_with("KEY  KIND    RECORDS  SUBSCRIPTION  PARTITION  OFFSET"));
     let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
@@ -169,25 +169,25 @@ fn list_names_every_group_of_its_kind_and_sums_up() {
     assert_eq!(words(lines[2])[..7], ["a", "parked", "2", "archive", "0", "2", "1"]);
     assert!(lines[1].ends_with(" s  permanent failure: no such case"), "{list}");
     assert_eq!(lines[3..], ["5 records in 2 keys"]);
-    let dead = office.ask("dead list");
+    let dead = archive.ask("dead list");
     assert!(dead.contains("\nc    dead") && dead.ends_with("\n1 record in 1 key\n"), "{dead}");
 }
 
 #[test]
 fn a_narrow_terminal_cuts_the_error_and_nothing_else() {
-    let office = Office::with_letters();
-    let mut command = procession("parked list", &office.letters());
+    let archive = Archive::with_letters();
+    let mut command = procession("parked list", &archive.letters());
     command.env("COLUMNS", "95");
-    let said = run(command, "");
-    let cut: Vec<&str> = said.out.lines().filter(|line| line.ends_with('…')).collect();
-    assert!(cut.len() == 2 && cut.iter().all(|line| line.chars().count() == 95), "{}", said.out);
-    assert!(said.out.ends_with("\n5 records in 2 keys\n"), "{}", said.out);
+    let output = run(command, "");
+    let cut: Vec<&str> = output.out.lines().filter(|line| line.ends_with('…')).collect();
+    assert!(cut.len() == 2 && cut.iter().all(|line| line.chars().count() == 95), "{}", output.out);
+    assert!(output.out.ends_with("\n5 records in 2 keys\n"), "{}", output.out);
 }
 
 #[test]
 fn show_prints_letters_in_order_with_payloads_and_errors() {
-    let office = Office::with_letters();
-    let shown = office.ask("parked show b");
+    let archive = Archive::with_letters();
+    let shown = archive.ask("parked show b");
     let mut lines = shown.lines().skip(1);
     assert!(lines.next().unwrap().ends_with("  bad 0"), "{shown}");
     assert_eq!(lines.next().unwrap().trim(), "permanent failure: no such case");
@@ -197,19 +197,19 @@ fn show_prints_letters_in_order_with_payloads_and_errors() {
 
 #[test]
 fn json_has_a_line_for_each_with_names_that_stay() {
-    let office = Office::with_letters();
-    let list = office.json("parked list");
+    let archive = Archive::with_letters();
+    let list = archive.json("parked list");
     assert_eq!((&list[0]["group"], &list[0]["letters"]), (&"b".into(), &3.into()));
     assert_eq!((list.len(), &list[0]["ordered"]), (2, &false.into()));
-    office.ask("parked redrive a");
-    for (line, is_requested) in office.json("parked list").iter().zip([false, true]) {
+    archive.ask("parked redrive a");
+    for (line, is_requested) in archive.json("parked list").iter().zip([false, true]) {
         assert_eq!(line["redrive_requested"], is_requested);
         for (name, former) in [("key", "group"), ("id", "place"), ("redrive_requested", "ordered")]
         {
             assert!(!line[name].is_null() && line[name] == line[former], "{line}");
         }
     }
-    let shown = office.json("dead show c");
+    let shown = archive.json("dead show c");
     let [letter] = &shown[..] else { panic!("one letter: {shown:?}") };
     let mut names: Vec<_> = letter.as_object().unwrap().keys().map(String::as_str).collect();
     names.sort_unstable();
@@ -224,183 +224,183 @@ fn json_has_a_line_for_each_with_names_that_stay() {
 /// A consumer has the dead-letter log open without a socket, in this process; the CLI is another one.
 #[test]
 fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
-    let office = Office::new(&[("a", "bad 0"), ("a", "1")]);
+    let archive = Archive::new(&[("a", "bad 0"), ("a", "1")]);
     let letters = block_on(async {
-        let letters = open(office.letters()).socket(false).await.unwrap();
-        assert!(office.run_with(letters.clone(), false).await.is_empty());
-        // Others see a record once the writer has said that it is synced.
-        let reader = FileLog::open(office.letters()).read_only().await.unwrap();
+        let letters = open(archive.letters()).socket(false).await.unwrap();
+        assert!(archive.run_with(letters.clone(), false).await.is_empty());
+        // Others see a record once the writer has reported that it is synced.
+        let reader = FileLog::open(archive.letters()).read_only().await.unwrap();
         let (end, mut seen) = (letters.ends(Position::End).await.unwrap(), Version::NEVER);
         while reader.ends(Position::End).await.unwrap() != end {
             seen = reader.changed(seen).await.unwrap();
         }
         letters
     });
-    assert!(office.ask("parked list").ends_with("2 records in 1 key\n"));
-    assert_eq!(office.json("parked show a").len(), 2);
+    assert!(archive.ask("parked list").ends_with("2 records in 1 key\n"));
+    assert_eq!(archive.json("parked show a").len(), 2);
     for order in ["redrive a", "redrive --all", "discard a --yes", "release a", "skip 0:1"] {
-        office.refuses(&format!("parked {order}"), &format!("process {}", std::process::id()));
-        office.refuses(&format!("parked {order}"), "`Letters` on this log");
+        archive.refuses(&format!("parked {order}"), &format!("process {}", std::process::id()));
+        archive.refuses(&format!("parked {order}"), "`Letters` on this log");
     }
     drop(letters);
-    office.ask("parked redrive a");
+    archive.ask("parked redrive a");
 }
 
 #[cfg(unix)]
 #[test]
 fn every_change_works_on_a_log_that_is_in_use() {
-    let office = Office::with_letters();
-    let letters = open(office.letters()).open_blocking().unwrap();
+    let archive = Archive::with_letters();
+    let letters = open(archive.letters()).open_blocking().unwrap();
     let places: Vec<_> =
-        office.json("parked show b").iter().map(|it| it["place"].clone()).collect();
+        archive.json("parked show b").iter().map(|it| it["place"].clone()).collect();
     let place = |number: usize| places[number].as_str().unwrap();
-    office.ask(&format!("parked supersede {} --payload fixed", place(0)));
-    office.ask(&format!("parked skip {}", place(1)));
-    assert!(office.ask("parked redrive b").contains("will be redriven now, or"));
-    office.ask("parked release a");
-    office.ask("dead discard c --yes");
-    office.send(&[("a", "3")]);
-    assert_eq!(block_on(office.run_with(letters, false)), ["a 3", "b fixed", "b 2"]);
-    assert_eq!(office.json("dead list").len(), 1);
+    archive.ask(&format!("parked supersede {} --payload fixed", place(0)));
+    archive.ask(&format!("parked skip {}", place(1)));
+    assert!(archive.ask("parked redrive b").contains("will be redriven now, or"));
+    archive.ask("parked release a");
+    archive.ask("dead discard c --yes");
+    archive.send(&[("a", "3")]);
+    assert_eq!(block_on(archive.run_with(letters, false)), ["a 3", "b fixed", "b 2"]);
+    assert_eq!(archive.json("dead list").len(), 1);
 }
 
 // ---- Orders ------------------------------------------------------------------------------------
 
 #[test]
 fn a_redriven_group_comes_back_when_its_subscription_runs_next() {
-    let office = Office::with_letters();
-    let said = office.ask("parked redrive b");
+    let archive = Archive::with_letters();
+    let output = archive.ask("parked redrive b");
     assert_eq!(
-        said,
+        output,
         "3 records of key \"b\" will be redriven when subscription \"archive\" next runs\n"
     );
-    assert!(office.ask("parked list").contains("parked, redrive pending"));
-    office.send(&[("b", "3")]);
-    assert_eq!(office.run(true), ["b bad 0", "b 1", "b 2", "b 3"]);
-    office.refuses("parked redrive b", "no parked records of key \"b\"");
+    assert!(archive.ask("parked list").contains("parked, redrive pending"));
+    archive.send(&[("b", "3")]);
+    assert_eq!(archive.run(true), ["b bad 0", "b 1", "b 2", "b 3"]);
+    archive.refuses("parked redrive b", "no parked records of key \"b\"");
 }
 
 #[test]
 fn all_means_all_of_one_kind() {
-    let office = Office::with_letters();
-    let said = office.ask("parked redrive --all");
-    assert!(said.starts_with("5 records of 2 keys will be redriven when"), "{said}");
-    assert_eq!(office.run(true), ["a bad 1", "a 2", "b bad 0", "b 1", "b 2"]);
-    office.refuses(
+    let archive = Archive::with_letters();
+    let output = archive.ask("parked redrive --all");
+    assert!(output.starts_with("5 records of 2 keys will be redriven when"), "{output}");
+    assert_eq!(archive.run(true), ["a bad 1", "a 2", "b bad 0", "b 1", "b 2"]);
+    archive.refuses(
         "parked list",
         "no parked records in this log; for its dead letters, run `procession dead list`",
     );
-    office.ask("dead redrive --all");
-    assert_eq!(office.run(true), ["c torn 0"]);
-    office.refuses("dead list", "no dead letters in this log\n");
+    archive.ask("dead redrive --all");
+    assert_eq!(archive.run(true), ["c torn 0"]);
+    archive.refuses("dead list", "no dead letters in this log\n");
 }
 
 #[test]
-fn letters_are_thrown_away_only_once_a_person_has_agreed() {
-    let office = Office::with_letters();
-    office.refuses(
+fn letters_are_discarded_only_after_confirmation() {
+    let archive = Archive::with_letters();
+    archive.refuses(
         "parked discard b",
         "Discard 3 records of key \"b\", so that they never run? [y/N]",
     );
-    let no = run(procession("parked discard b", &office.letters()), "no\n");
+    let no = run(procession("parked discard b", &archive.letters()), "no\n");
     assert_eq!(no.code, Some(1));
-    assert!(office.ask("parked list").contains("5 records in 2 keys"));
-    let yes = run(procession("parked discard b", &office.letters()), "y\n");
+    assert!(archive.ask("parked list").contains("5 records in 2 keys"));
+    let yes = run(procession("parked discard b", &archive.letters()), "y\n");
     assert_eq!(
         (yes.code, yes.out.starts_with("discarded 3 records of key \"b\";")),
         (Some(0), true)
     );
-    assert_eq!(office.ask("dead discard --all --yes"), "discarded 1 record of key \"c\"\n");
-    office.refuses("dead list", "no dead letters");
-    office.send(&[("b", "3")]);
-    assert_eq!(office.run(false), ["b 3"]);
+    assert_eq!(archive.ask("dead discard --all --yes"), "discarded 1 record of key \"c\"\n");
+    archive.refuses("dead list", "no dead letters");
+    archive.send(&[("b", "3")]);
+    assert_eq!(archive.run(false), ["b 3"]);
 }
 
 #[test]
 fn a_released_group_goes_on_and_leaves_its_letters_as_dead_ones() {
-    let office = Office::with_letters();
-    office.ask("parked release b");
-    office.send(&[("b", "3"), ("a", "3")]);
-    assert_eq!(office.run(false), ["b 3"]);
-    assert_eq!(office.json("dead show b").len(), 3);
-    office.refuses("dead release b", "\"b\": it is not held, so its newer records already run");
+    let archive = Archive::with_letters();
+    archive.ask("parked release b");
+    archive.send(&[("b", "3"), ("a", "3")]);
+    assert_eq!(archive.run(false), ["b 3"]);
+    assert_eq!(archive.json("dead show b").len(), 3);
+    archive.refuses("dead release b", "\"b\": it is not held, so its newer records already run");
 }
 
 #[test]
 fn single_letters_are_skipped_or_get_another_payload() {
-    let office = Office::with_letters();
-    let shown = office.json("parked show b");
+    let archive = Archive::with_letters();
+    let shown = archive.json("parked show b");
     let places: Vec<&str> = shown.iter().map(|letter| letter["place"].as_str().unwrap()).collect();
-    let said = office.ask(&format!("parked supersede {} --payload -1", places[0]));
-    assert!(said.starts_with(
+    let output = archive.ask(&format!("parked supersede {} --payload -1", places[0]));
+    assert!(output.starts_with(
         "the record of key \"b\" at partition 0, offset 1 will have a payload of 2 bytes"
     ));
-    office.ask(&format!("parked skip {}", places[1]));
-    let file = office.0.path().join("fixed");
-    std::fs::write(&file, b"\xffmended").unwrap();
-    office.ask(&format!("parked supersede {} --file {}", places[2], file.display()));
-    let shown = office.json("parked show b");
+    archive.ask(&format!("parked skip {}", places[1]));
+    let file = archive.0.path().join("fixed");
+    std::fs::write(&file, b"\xfffixed").unwrap();
+    archive.ask(&format!("parked supersede {} --file {}", places[2], file.display()));
+    let shown = archive.json("parked show b");
     let now: Vec<_> = shown.iter().map(|letter| (&letter["payload"], &letter["skipped"])).collect();
-    let hex = "hex:ff6d656e646564";
+    let hex = "hex:ff6669786564";
     let (yes, no) = (Value::from(true), Value::from(false));
     assert_eq!(now, [(&"-1".into(), &no), (&"1".into(), &yes), (&hex.into(), &no)]);
-    office.ask(&format!("parked supersede {} --tombstone", places[2]));
-    assert_eq!(office.json("parked show b")[2]["payload"], Value::Null);
-    assert!(office.ask("parked show b").contains("will be skipped on redrive"));
-    office.ask("parked redrive b");
-    assert_eq!(office.run(false), ["b -1", "b "]);
+    archive.ask(&format!("parked supersede {} --tombstone", places[2]));
+    assert_eq!(archive.json("parked show b")[2]["payload"], Value::Null);
+    assert!(archive.ask("parked show b").contains("will be skipped on redrive"));
+    archive.ask("parked redrive b");
+    assert_eq!(archive.run(false), ["b -1", "b "]);
     // A place names nothing once its letter is gone, nor where none ever was.
     for nowhere in [places[0], "0:0", "0:999", "7:0"] {
-        office.refuses(&format!("parked skip {nowhere}"), "no parked record at");
+        archive.refuses(&format!("parked skip {nowhere}"), "no parked record at");
     }
 }
 
 #[test]
 fn groups_without_text_or_without_a_key_can_be_named() {
-    let office = Office::new(&[]);
-    office.append([
+    let archive = Archive::new(&[]);
+    archive.append([
         Record::new(b"\x00\xff".to_vec(), "bad 0"),
         Record::new("hex:00ff", "bad 1"),
         Record::from_parts(None, Some("bad 2".into()), Headers::EMPTY, None),
         Record::new("", "bad 3"),
     ]);
-    assert!(office.run(false).is_empty());
-    let list = office.ask("parked list");
+    assert!(archive.run(false).is_empty());
+    let list = archive.ask("parked list");
     let names: Vec<_> = list.lines().skip(1).map(|line| line.split("  ").next().unwrap()).collect();
     assert_eq!(names[..4], ["hex:00ff", "hex:6865783a30306666", "(no key)", "hex:"]);
     let payloads = |words: &str| {
-        let shown = office.json(words);
+        let shown = archive.json(words);
         shown.iter().map(|letter| letter["payload"].to_string()).collect::<Vec<_>>()
     };
     assert_eq!(payloads("parked show hex:00ff"), ["\"bad 0\""]);
     assert_eq!(payloads("parked show hex:6865783a30306666"), ["\"bad 1\""]);
     assert_eq!(payloads("parked show hex:"), ["\"bad 3\""]);
-    assert_eq!(office.json("parked list")[2]["group"], Value::Null);
-    office.ask("parked redrive --no-key");
-    assert_eq!(office.run(true), [" bad 2"]);
+    assert_eq!(archive.json("parked list")[2]["group"], Value::Null);
+    archive.ask("parked redrive --no-key");
+    assert_eq!(archive.run(true), [" bad 2"]);
 }
 
 // ---- What is refused ---------------------------------------------------------------------------
 
 #[test]
 fn a_wrong_folder_is_refused_and_stays_as_it_was() {
-    let office = Office::with_letters();
-    let (empty, file) = (office.0.path().join("empty"), office.0.path().join("file"));
+    let archive = Archive::with_letters();
+    let (empty, file) = (archive.0.path().join("empty"), archive.0.path().join("file"));
     std::fs::create_dir(&empty).unwrap();
     std::fs::write(&file, "").unwrap();
-    let missing = office.0.path().join("missing");
+    let missing = archive.0.path().join("missing");
     for words in ["parked list", "dead show a", "parked redrive --all", "dead discard a --yes"] {
         let cases = [
             (&missing, "nothing at this path"),
             (&empty, "the folder holds no log"),
             (&file, "it is a file"),
-            (&office.permits(), "is not a dead-letter or park log"),
+            (&archive.permits(), "is not a dead-letter or park log"),
         ];
         for (dir, why) in cases {
-            let said = run(procession(words, dir), "");
-            assert_eq!(said.code, Some(1), "{words}: {said:?}");
-            let named = said.err.contains(&*dir.to_string_lossy());
-            assert!(named && said.err.contains(why), "{words}: {said:?}");
+            let output = run(procession(words, dir), "");
+            assert_eq!(output.code, Some(1), "{words}: {output:?}");
+            let named = output.err.contains(&*dir.to_string_lossy());
+            assert!(named && output.err.contains(why), "{words}: {output:?}");
         }
     }
     assert!(!missing.exists() && std::fs::read_dir(&empty).unwrap().next().is_none());
@@ -408,13 +408,13 @@ fn a_wrong_folder_is_refused_and_stays_as_it_was() {
 
 #[test]
 fn unknown_groups_and_logs_without_letters_exit_1() {
-    let office = Office::with_letters();
-    office.refuses(
+    let archive = Archive::with_letters();
+    archive.refuses(
         "parked show z",
         "no parked records of key \"z\" in this log; run `procession parked list`",
     );
-    office.refuses("parked redrive c", "for its dead letters, run `procession dead list`");
-    let quiet = Office::new(&[("a", "0")]);
+    archive.refuses("parked redrive c", "for its dead letters, run `procession dead list`");
+    let quiet = Archive::new(&[("a", "0")]);
     assert_eq!(quiet.run(false), ["a 0"]);
     quiet.refuses("parked list", "no parked records in this log\n");
     quiet.refuses("parked list --json", "no parked records in this log\n");
@@ -427,37 +427,41 @@ fn no_permission_is_said_as_such() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     use std::os::unix::process::CommandExt;
 
-    let office = Office::with_letters();
+    let archive = Archive::with_letters();
     let allow = |path: &Path, mode| {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
     };
-    let root = std::fs::metadata(office.letters()).unwrap().uid() == 0;
-    allow(office.0.path(), 0o755);
+    let root = std::fs::metadata(archive.letters()).unwrap().uid() == 0;
+    allow(archive.0.path(), 0o755);
     // Another user may be unable to reach the build folder, so run a copy. With `fs::copy`, children
     // of other tests could inherit the open file, and starting it would fail with ETXTBSY.
-    let program = office.0.path().join("procession");
+    let program = archive.0.path().join("procession");
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_procession")).arg(&program).status();
     assert!(copied.unwrap().success());
     allow(&program, 0o755);
     let start = |words: &str| {
         let mut command = Command::new(&program);
-        command.args(procession(words, &office.letters()).get_args());
+        command.args(procession(words, &archive.letters()).get_args());
         if root {
             command.uid(65_534).gid(65_534);
         }
         command
     };
-    allow(&office.letters(), 0o000);
-    let said = run(start("parked list"), "");
-    allow(&office.letters(), 0o755);
-    assert_eq!(said.code, Some(1));
-    assert!(said.err.contains("no permission") && said.err.contains("letters"), "{}", said.err);
-    assert!(office.ask("parked list").contains("5 records"));
+    allow(&archive.letters(), 0o000);
+    let output = run(start("parked list"), "");
+    allow(&archive.letters(), 0o755);
+    assert_eq!(output.code, Some(1));
+    assert!(
+        output.err.contains("no permission") && output.err.contains("letters"),
+        "{}",
+        output.err
+    );
+    assert!(archive.ask("parked list").contains("5 records"));
 }
 
 #[test]
 fn what_is_not_understood_exits_2() {
-    let office = Office::with_letters();
+    let archive = Archive::with_letters();
     let wrong = [
         "parked",
         "lost list",
@@ -470,9 +474,9 @@ fn what_is_not_understood_exits_2() {
         "parked supersede 0:5 --tombstone --payload x",
     ];
     for words in wrong {
-        let said = office.say(words);
-        assert_eq!((said.code, said.out.as_str()), (Some(2), ""), "{words}: {said:?}");
-        assert!(said.err.contains("try '--help'"), "{words}: {}", said.err);
+        let output = archive.say(words);
+        assert_eq!((output.code, output.out.as_str()), (Some(2), ""), "{words}: {output:?}");
+        assert!(output.err.contains("try '--help'"), "{words}: {}", output.err);
     }
 }
 
@@ -495,10 +499,10 @@ fn every_example_in_the_help_is_understood() {
                 let line = line.replacen("procession", "\"$0\"", 1);
                 let mut shell = Command::new("sh");
                 shell.current_dir(folder.path()).args(["-c", &line, program]);
-                let said = run(shell, "");
-                let found =
-                    said.err.contains("nothing at this path") || said.err.contains("fixed.json");
-                assert!(said.code == Some(1) && found, "{example}: {said:?}");
+                let output = run(shell, "");
+                let found = output.err.contains("nothing at this path")
+                    || output.err.contains("fixed.json");
+                assert!(output.code == Some(1) && found, "{example}: {output:?}");
                 tried += 1;
             }
         }

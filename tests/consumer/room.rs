@@ -34,7 +34,7 @@ fn narrow(longest: Arc<Mutex<usize>>) -> Hooked<MemoryStore> {
 /// everything is handled. Method: of two thousand groups every second one fails for a while,
 /// and the very first record takes a minute.
 #[test]
-fn progress_fits_into_its_store_and_a_person_is_warned_at_half() {
+fn progress_fits_into_its_store_and_a_warning_comes_at_half() {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
     let longest = Arc::default();
     let store = narrow(Arc::clone(&longest));

@@ -211,7 +211,7 @@ fn a_loop_that_drops_everything_ends_with_an_error_that_names_the_record() {
 }
 
 #[test]
-fn a_verdict_in_between_starts_the_count_of_dropped_deliveries_anew() {
+fn a_verdict_in_between_resets_the_count_of_dropped_deliveries() {
     let world = Virtual::new();
     let (log, store) = filled(&world, 1, 1);
     world.block_on(async {

@@ -127,7 +127,7 @@ fn a_batch_that_fails_in_the_middle_keeps_what_is_done_and_runs_the_rest_again_i
 }
 
 #[test]
-fn a_batch_that_fails_for_good_names_the_record_and_commits_what_is_done() {
+fn a_batch_that_fails_permanently_names_the_record_and_commits_what_is_done() {
     let world = Virtual::new();
     let (log, store) = (filled(&world, 1, 1, 8), MemoryStore::new());
     let error = world.block_on(async {

@@ -22,7 +22,7 @@ fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer()
     shop.run(Policy::park(parked.clone())).unwrap();
     assert_eq!((shop.done_of("a").len(), shop.done_of("b").len()), (1, 5));
     assert_eq!(shop.letters(&parked), ["4 parked"]);
-    // Ordered back while nobody runs; newer records are there by then.
+    // Redriven while nobody runs; newer records are there by then.
     shop.fix_handler();
     assert_eq!(shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap(), 4);
     shop.send(5..7);
@@ -32,7 +32,7 @@ fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer()
 }
 
 #[test]
-fn what_was_ordered_back_comes_back_where_nothing_else_moves() {
+fn a_redrive_runs_when_nothing_else_happens() {
     let (world, log, parked) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
     let store = MemoryStore::new();
     let run = |good: bool| {
@@ -130,10 +130,10 @@ fn what_waits_is_found_though_its_log_got_more_partitions() {
     }
 }
 
-/// Goal: a letter can be ordered back from the moment at which it is there. Method: the order comes before its
+/// Goal: a letter can be redriven from the moment at which it is there. Method: the order comes before its
 /// owner has heard of either.
 #[test]
-fn what_is_ordered_back_as_soon_as_it_is_there_comes_back() {
+fn a_letter_can_be_redriven_as_soon_as_it_is_stored() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     let slow = slow_log(&shop.world, parked.clone());
     let consumer = shop.builder(Policy::park(slow)).build().unwrap();
@@ -214,7 +214,7 @@ fn attempts_add_up_however_often_a_letter_comes_back() {
 }
 
 /// Goal: a group that comes back is shut until it is home, whatever becomes of a turn that was open. Method:
-/// its open turn fails permanently while the letters before it are ordered back.
+/// its open turn fails permanently while the letters before it are redriven.
 #[test]
 fn a_record_that_fails_while_its_group_comes_back_becomes_a_letter_behind_the_others() {
     let (shop, dead) = (Shop::new(&["a:0"]), MemoryLog::new(1));

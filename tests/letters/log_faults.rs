@@ -144,7 +144,7 @@ fn a_letter_is_looked_for_before_it_is_written_again() {
     }
 }
 
-/// Goal: a group is home when all of its letters are. Method: it is ordered back while nobody knows whether
+/// Goal: a group is home when all of its letters are. Method: it is redriven while nobody knows whether
 /// one more of its records became a letter.
 #[test]
 fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
@@ -169,7 +169,7 @@ fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
     }
 }
 
-/// As above, and it is ordered back before the log has found out that it does not know.
+/// As above, and it is redriven before the log has found out that it does not know.
 #[test]
 fn an_order_that_comes_while_a_letter_is_under_way_is_obeyed_whatever_becomes_of_it() {
     let (shop, mut parked) = (Shop::new(&["a:0"]), FaultyLog::new());

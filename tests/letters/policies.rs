@@ -24,7 +24,7 @@ fn a_skipped_record_is_passed_over_with_a_warning_and_its_group_goes_on() {
 }
 
 #[test]
-fn a_blocked_group_waits_for_a_person_and_only_that_group() {
+fn a_blocked_group_waits_for_an_operator_and_only_that_group() {
     let shop = Shop::new(&["a:1"]);
     let summary = shop.run(Policy::Block).unwrap();
     assert_eq!((shop.done_of("a"), summary.groups_blocked), (vec!["0".to_owned()], 1));
@@ -107,7 +107,7 @@ fn groups_that_were_released_need_no_log() {
 }
 
 #[test]
-fn letters_that_are_gone_for_good_are_abandoned_once() {
+fn letters_that_are_permanently_gone_are_abandoned_once() {
     let (shop, parked) = (Shop::new(&["a:1"]), MemoryLog::new(1));
     shop.run(Policy::park(parked)).unwrap();
     shop.send(3..4);
@@ -158,7 +158,7 @@ fn a_class_may_have_a_policy_of_its_own() {
 
 /// Goal: failure is per record, also in a turn of several. Method: the whole group is one turn.
 #[test]
-fn a_record_that_fails_for_good_takes_nothing_along_that_shares_its_turn() {
+fn a_record_that_fails_permanently_takes_nothing_along_that_shares_its_turn() {
     for policy in [Policy::Skip, Policy::dead_letter(MemoryLog::new(1))] {
         let shop = Shop::new(&["a:1"]);
         let own = shop.clone();

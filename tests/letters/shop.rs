@@ -90,7 +90,7 @@ impl Shop {
         Ok(())
     }
 
-    /// To the end of the log, and of what was ordered back.
+    /// To the end of the log, and of what was redriven.
     pub(crate) fn run(&self, policy: Policy) -> Result<Summary, Error> {
         self.run_with(self.builder(policy))
     }

@@ -24,7 +24,7 @@ use crate::report::{Bar, OrNone, choose, median, per_second, ratios};
 /// The limits: executor-only takes the same records from memory through the executor, with no
 /// log, no consumer and no commits; bare-read reads the same segment files one after the other in
 /// blocks of 256 KiB and checks every byte with CRC-32C, and makes no records of them. Each
-/// contender opens the log anew, and finds the page cache as --cache says.
+/// contender opens the log again, and finds the page cache as --cache says.
 ///
 /// With --slow-group, something else: one group of many is slow, and the time counts until the
 /// last record of the others, beside the ideal of the durations that their turns really had.

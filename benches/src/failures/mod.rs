@@ -21,7 +21,7 @@ use crate::report::{Bar, choose};
 /// Runs a consumer whose handler refuses some records permanently, beside one that refuses none.
 ///
 /// beside: one in a hundred records becomes a dead letter, or one in a hundred groups is parked at its
-/// first record, and the time of the others is taken. back: every record is parked and then ordered back,
+/// first record, and the time of the others is taken. back: every record is parked and then redriven,
 /// and that is timed beside a run that handles as many for the first time. Each run has a new subscription
 /// and a new log of letters, and all contenders of a measurement take turns.
 #[derive(Clone, Debug, clap::Args)]

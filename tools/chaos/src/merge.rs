@@ -238,7 +238,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whoever takes over reads anew: what is not there any more is nobody's to handle. What still
+    /// Whoever takes over reads again: what is not there any more is nobody's to handle. What still
     /// is there begins again, and then counts again. All of a partition, or `only` one record.
     fn pass_vanished(
         &mut self,

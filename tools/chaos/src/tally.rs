@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_for_good_is_away_until_it_is_done_or_skipped() {
+    fn what_failed_permanently_is_away_until_it_is_done_or_skipped() {
         let park = r#""e":"park","o":0,"g":"x","why":"no such case","scope":"group""#;
         let redrive = r#""e":"redrive","o":0,"g":"x""#;
         let skip = r#""e":"skip","o":0,"g":"x","why":"discarded""#;

@@ -6,7 +6,7 @@ use std::fmt;
 use rusqlite::Connection;
 
 use crate::source::{Source, State};
-use crate::store::Trouble;
+use crate::store::JobError;
 
 /// Counts of violations. All must be zero, even after a crash.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,8 +40,8 @@ impl fmt::Display for Verdict {
     }
 }
 
-pub(crate) fn check(connection: &Connection, source: &Source) -> Result<Verdict, Trouble> {
-    let pairs = |sql: &str| -> Result<Vec<(String, Option<State>)>, Trouble> {
+pub(crate) fn check(connection: &Connection, source: &Source) -> Result<Verdict, JobError> {
+    let pairs = |sql: &str| -> Result<Vec<(String, Option<State>)>, JobError> {
         let mut select = connection.prepare(sql)?;
         let row = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get::<_, String>(1)?));
         let rows = select.query_map([], row)?.collect::<Result<Vec<_>, _>>()?;

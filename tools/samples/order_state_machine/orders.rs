@@ -4,7 +4,7 @@ use procession::{Error, ErrorKind, Failure, Turn};
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 
 use crate::source::State;
-use crate::store::{Marks, Trouble};
+use crate::store::{JobError, Marks};
 
 /// `effects` is there to be checked. It has no unique index on purpose, so that an effect that happens
 /// twice is seen and not prevented.
@@ -22,7 +22,7 @@ const CREATE: &str = "
 ";
 
 /// Creates the tables, or checks that they belong to the same source.
-pub(crate) fn create(connection: &mut Connection, orders: u32, seed: u32) -> Result<(), Trouble> {
+pub(crate) fn create(connection: &mut Connection, orders: u32, seed: u32) -> Result<(), JobError> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(CREATE)?;
     let row = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
@@ -54,7 +54,7 @@ pub(crate) fn apply(
     connection: &mut Connection,
     marks: &Marks,
     turn: &Turn,
-) -> Result<Result<Change, Failure>, Trouble> {
+) -> Result<Result<Change, Failure>, JobError> {
     let Some((order, to)) = parse(turn) else {
         return Ok(Err(Failure::corrupt("cannot decode the order event")));
     };

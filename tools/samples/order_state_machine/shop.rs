@@ -15,7 +15,7 @@ use crate::check::{Verdict, check};
 use crate::interrupt::Interrupt;
 use crate::orders::{self, Change};
 use crate::source::{Source, progress_bar};
-use crate::store::{Desk, Marks, SqliteStore};
+use crate::store::{DbThread, Marks, SqliteStore};
 
 /// How long a turn waits for the database before its event is retried.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ pub(crate) struct Shop {
     pub(crate) parked: FileLog,
     database: PathBuf,
     store: SqliteStore,
-    desk: Desk,
+    db: DbThread,
     interrupt: Interrupt,
 }
 
@@ -42,17 +42,17 @@ impl Shop {
         let open = |name| FileLog::open(dir.join(name)).partitions(4);
         let database = dir.join("orders.db");
         let store = SqliteStore::open_waiting(&database, LOCK_WAIT_MAX).await?;
-        let desk = store.connect().await?;
+        let db = store.connect().await?;
         let (count, seed) = (args.orders, args.seed);
         let create = move |connection: &mut _| orders::create(connection, count, seed);
-        desk.call("open the shop".to_owned(), create).await?;
+        db.call("open the shop".to_owned(), create).await?;
         Ok(Self {
             events: open("events.log").await?,
             missing: open("missing.log").await?,
             parked: open("parked.log").await?,
             database,
             store,
-            desk,
+            db,
             interrupt,
         })
     }
@@ -71,21 +71,21 @@ impl Shop {
             .until_end()
             .build()?;
         self.interrupt.watch(consumer.handle());
-        let clerk = Arc::new(Clerk {
-            desk: self.desk.clone(),
+        let handler = Arc::new(Handler {
+            db: self.db.clone(),
             marks,
             database: self.database.clone(),
             seen: Mutex::default(),
             bar: progress_bar(what),
         });
-        let own = Arc::clone(&clerk);
+        let own = Arc::clone(&handler);
         let run = consumer.run(move |turn| {
-            let clerk = Arc::clone(&own);
-            async move { clerk.handle(turn).await }
+            let handler = Arc::clone(&own);
+            async move { handler.handle(turn).await }
         });
         let parked = run.await?.records_parked;
-        clerk.bar.finish_and_clear();
-        let mut seen = clerk.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        handler.bar.finish_and_clear();
+        let mut seen = handler.seen.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(competitor) = seen.competitor.take() {
             competitor.join().map_err(|_| "the competing writer panicked")??;
         }
@@ -100,7 +100,7 @@ impl Shop {
             log.close().await?;
         }
         let check = move |connection: &mut _| check(connection, &source);
-        Ok(self.desk.call("check the orders".to_owned(), check).await?)
+        Ok(self.db.call("check the orders".to_owned(), check).await?)
     }
 }
 
@@ -112,8 +112,8 @@ pub(crate) const HEADINGS: &str =
 static BEGUN: Once = Once::new();
 
 /// The handler: one event is one transaction.
-struct Clerk {
-    desk: Desk,
+struct Handler {
+    db: DbThread,
     marks: Marks,
     database: PathBuf,
     seen: Mutex<Seen>,
@@ -131,12 +131,12 @@ struct Seen {
     competitor: Option<JoinHandle<rusqlite::Result<()>>>,
 }
 
-impl Clerk {
+impl Handler {
     async fn handle(&self, turn: Turn) -> Result<(), Failure> {
         let operation = format!("handle an event of {:?}", turn.group());
         let marks = self.marks.clone();
         let job = move |connection: &mut _| orders::apply(connection, &marks, &turn);
-        let result = self.desk.call(operation, job).await;
+        let result = self.db.call(operation, job).await;
         BEGUN.call_once(|| eprintln!("first event"));
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         // Busy, full or fenced: the event is not at fault, so retry it.

@@ -3,7 +3,7 @@
 use procession::{Failure, Stored, Turn};
 use rusqlite::{Connection, Transaction, TransactionBehavior, params};
 
-use crate::store::{Marks, Trouble};
+use crate::store::{JobError, Marks};
 
 /// `applied` is there to be checked: it counts what the balances alone would hide. It has no unique
 /// index on purpose, so that an effect that happens twice is seen and not prevented.
@@ -21,7 +21,7 @@ const CREATE: &str = "
     ) STRICT;
 ";
 
-pub(crate) fn create(connection: &mut Connection) -> Result<(), Trouble> {
+pub(crate) fn create(connection: &mut Connection) -> Result<(), JobError> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(CREATE)?;
     Ok(tx.commit()?)
@@ -37,7 +37,7 @@ pub(crate) fn apply(
     connection: &mut Connection,
     marks: &Marks,
     turn: &Turn,
-) -> Result<Result<Applied, Failure>, Trouble> {
+) -> Result<Result<Applied, Failure>, JobError> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let new = marks.mark(&tx, turn)?;
     for stored in &new {
@@ -50,7 +50,7 @@ pub(crate) fn apply(
     Ok(Ok(Applied { repeated: turn.records().len() - new.len() }))
 }
 
-fn apply_one(tx: &Transaction<'_>, stored: &Stored) -> Result<Result<(), Failure>, Trouble> {
+fn apply_one(tx: &Transaction<'_>, stored: &Stored) -> Result<Result<(), Failure>, JobError> {
     let Some((account, sequence, amount)) = parse(stored) else {
         return Ok(Err(Failure::corrupt("not a transfer")));
     };

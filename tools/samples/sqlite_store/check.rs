@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use rusqlite::Connection;
 
-use crate::store::Trouble;
+use crate::store::JobError;
 use crate::transfers::{account_name, transfer};
 
 /// Counts of violations. All must be zero, even after a crash.
@@ -52,7 +52,7 @@ pub(crate) fn check(
     records: u64,
     accounts: u64,
     sample: usize,
-) -> Result<Verdict, Trouble> {
+) -> Result<Verdict, JobError> {
     let mut source: HashMap<String, Account> = HashMap::new();
     for number in 0..records {
         let (account, amount) = transfer(number, accounts);

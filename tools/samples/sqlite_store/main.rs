@@ -29,7 +29,7 @@ use procession::{CircuitBreaker, ErrorKind, Failure, FileLog, Handle, Turn};
 
 use args::Args;
 use check::Verdict;
-use store::{Desk, Marks, SqliteStore};
+use store::{DbThread, Marks, SqliteStore};
 use transfers::progress_bar;
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -111,7 +111,7 @@ async fn run(
         .build()?;
     on_start(consumer.handle())?;
     let bar = progress_bar("apply", args.records);
-    let teller = Arc::new(Teller {
+    let handler = Arc::new(Handler {
         bank: bank.clone(),
         marks,
         repeated: AtomicU64::new(0),
@@ -120,12 +120,12 @@ async fn run(
     });
     consumer
         .run({
-            let (teller, bar) = (Arc::clone(&teller), bar.clone());
+            let (handler, bar) = (Arc::clone(&handler), bar.clone());
             move |turn| {
-                let (teller, bar) = (Arc::clone(&teller), bar.clone());
+                let (handler, bar) = (Arc::clone(&handler), bar.clone());
                 async move {
                     let records = turn.records().len();
-                    teller.apply(turn).await?;
+                    handler.apply(turn).await?;
                     bar.inc(records as u64);
                     Ok::<_, Failure>(())
                 }
@@ -138,19 +138,19 @@ async fn run(
     let (records, groups) = (args.records, args.groups);
     let check = move |connection: &mut _| check::check(connection, records, groups, SHOWN);
     let verdict = bank.call("check the accounts".to_owned(), check).await?;
-    Ok((teller.repeated.load(Ordering::Relaxed), verdict))
+    Ok((handler.repeated.load(Ordering::Relaxed), verdict))
 }
 
 /// The handler: one turn is one transaction.
-struct Teller {
-    bank: Desk,
+struct Handler {
+    bank: DbThread,
     marks: Marks,
     repeated: AtomicU64,
     kill_after: Option<Duration>,
     dying: AtomicBool,
 }
 
-impl Teller {
+impl Handler {
     async fn apply(&self, turn: Turn) -> Result<(), Failure> {
         let operation = format!("apply transfers of {:?}", turn.group());
         let marks = self.marks.clone();

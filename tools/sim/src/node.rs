@@ -18,7 +18,7 @@ use crate::producer::send_all;
 use crate::reads::UnreliableReads;
 use crate::scheduler::{Life, SimRuntime};
 use crate::store::FaultyStore;
-use crate::work::{Stage, Work};
+use crate::work::{HandlerContext, Work};
 use crate::world::World;
 
 /// An open log, and who coordinates its members.
@@ -164,11 +164,12 @@ impl Node {
         let consumer = self.consumer(world, &member, subscribed, life)?;
         let handle = consumer.handle();
         let subscription = subscription(subscribed);
-        let stage = Stage { world: Arc::clone(world), member: member.clone(), subscription };
+        let context =
+            HandlerContext { world: Arc::clone(world), member: member.clone(), subscription };
         let work = Arc::clone(work);
         let handler = move |turn| {
-            stage.begin(&turn);
-            work.handle(turn, stage.clone())
+            context.begin(&turn);
+            work.handle(turn, context.clone())
         };
         let workers = world.plan.consumer.workers;
         let world_of_task = Arc::clone(world);

@@ -12,13 +12,13 @@ use crate::judge::Failure;
 use crate::plan::{HandlerPlan, Plan, What};
 use crate::run::{self, Outcome};
 use crate::shrink::shrink;
-use crate::work::{Stage, Work};
+use crate::work::{HandlerContext, Work};
 
 /// Runs a handler through crashes, power cuts, handoffs and redelivery, then checks its state.
 ///
 /// The state stands for durable storage such as a database: it survives crashes, and each run
 /// starts with a new one. A handler can be dropped at any `await` and then runs again from the
-/// start for the same record, so call [`Stage::step`] wherever the real handler would wait. The
+/// start for the same record, so call [`HandlerContext::step`] wherever the real handler would wait. The
 /// code between two awaits is atomic, like a transaction.
 ///
 /// ```
@@ -37,8 +37,8 @@ use crate::work::{Stage, Work};
 ///         let due = records.len() as u64;
 ///         if paid == due { Ok(()) } else { Err(format!("{paid} were paid, {due} were due")) }
 ///     })
-///     .run(|turn, stage, bank| async move {
-///         stage.step().await; // a crash may come here
+///     .run(|turn, context, bank| async move {
+///         context.step().await; // a crash may come here
 ///         let (balances, seen) = &mut *bank.lock().unwrap();
 ///         if seen.insert((turn.partition().partition.get(), turn.offset().get())) {
 ///             *balances.entry(turn.group().unwrap().to_string()).or_default() += 1;
@@ -158,7 +158,7 @@ impl<S: Send + Sync + 'static> Simulation<S> {
     /// way.
     pub fn run<H, F, E>(self, handler: H) -> Result<Coverage, Box<Failed>>
     where
-        H: Fn(Turn, Stage, Arc<S>) -> F + Send + Sync + 'static,
+        H: Fn(Turn, HandlerContext, Arc<S>) -> F + Send + Sync + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Box<dyn std::error::Error + Send + Sync>> + Send + 'static,
     {
@@ -271,12 +271,16 @@ struct Users<S, H, E> {
 impl<S, H, F, E> Work for Users<S, H, E>
 where
     S: Send + Sync + 'static,
-    H: Fn(Turn, Stage, Arc<S>) -> F + Send + Sync + 'static,
+    H: Fn(Turn, HandlerContext, Arc<S>) -> F + Send + Sync + 'static,
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: Into<Box<dyn std::error::Error + Send + Sync>> + Send + 'static,
 {
-    fn handle(&self, turn: Turn, stage: Stage) -> BoxFuture<'static, Result<(), TurnFailure>> {
-        let handled = (self.handler)(turn, stage, Arc::clone(&self.state));
+    fn handle(
+        &self,
+        turn: Turn,
+        context: HandlerContext,
+    ) -> BoxFuture<'static, Result<(), TurnFailure>> {
+        let handled = (self.handler)(turn, context, Arc::clone(&self.state));
         Box::pin(async move {
             handled.await.map_err(|error| match error.into().downcast::<TurnFailure>() {
                 Ok(failure) => *failure,

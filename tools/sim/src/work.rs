@@ -14,7 +14,11 @@ use crate::world::World;
 
 /// Handles turns. One for all members of a run.
 pub(crate) trait Work: Send + Sync {
-    fn handle(&self, turn: Turn, stage: Stage) -> BoxFuture<'static, Result<(), Failure>>;
+    fn handle(
+        &self,
+        turn: Turn,
+        context: HandlerContext,
+    ) -> BoxFuture<'static, Result<(), Failure>>;
 
     /// What a record holds; `None` leaves it to the run.
     fn payload(&self, number: u32, group: &str) -> Option<Vec<u8>> {
@@ -31,13 +35,13 @@ pub(crate) trait Work: Send + Sync {
 
 /// A handler's access to its member and to the simulated clock and scheduler.
 #[derive(Clone)]
-pub struct Stage {
+pub struct HandlerContext {
     pub(crate) world: Arc<World>,
     pub(crate) member: Member,
     pub(crate) subscription: Arc<str>,
 }
 
-impl Stage {
+impl HandlerContext {
     /// A turn begins.
     pub(crate) fn begin(&self, turn: &Turn) {
         self.world.mark();
@@ -82,9 +86,9 @@ impl Stage {
     }
 }
 
-impl std::fmt::Debug for Stage {
+impl std::fmt::Debug for HandlerContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stage").field("member", &self.member()).finish_non_exhaustive()
+        f.debug_struct("HandlerContext").field("member", &self.member()).finish_non_exhaustive()
     }
 }
 
@@ -143,19 +147,23 @@ impl Behaviour {
 }
 
 impl Work for Mixed {
-    fn handle(&self, turn: Turn, stage: Stage) -> BoxFuture<'static, Result<(), Failure>> {
+    fn handle(
+        &self,
+        turn: Turn,
+        context: HandlerContext,
+    ) -> BoxFuture<'static, Result<(), Failure>> {
         Box::pin(async move {
             for at in 0..turn.records().len() {
-                effect_of(&turn, at, &stage).await.map_err(|e| e.after_first(at as u32))?;
+                effect_of(&turn, at, &context).await.map_err(|e| e.after_first(at as u32))?;
             }
             Ok(())
         })
     }
 }
 
-async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure> {
-    let world = &stage.world;
-    let is_stuck = |from_ms| stage.elapsed() >= Duration::from_millis(from_ms);
+async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(), Failure> {
+    let world = &context.world;
+    let is_stuck = |from_ms| context.elapsed() >= Duration::from_millis(from_ms);
     if world.plan.lag.stuck_from_ms.is_some_and(is_stuck) && Stuck::is_group(turn.group()) {
         world.stuck.wait().await;
     }
@@ -172,16 +180,16 @@ async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure>
     match behaviour {
         Behaviour::Quick => {
             if world.random().bool() {
-                stage.step().await;
+                context.step().await;
             }
         }
-        Behaviour::Slow(ms) => stage.sleep(Duration::from_millis(ms)).await,
+        Behaviour::Slow(ms) => context.sleep(Duration::from_millis(ms)).await,
         Behaviour::Blocks(ms) => {
             world.counters.count(|c| c.blocks += 1);
             world.clock.pass(Duration::from_millis(ms));
         }
         Behaviour::Fails => {
-            stage.step().await;
+            context.step().await;
             return Err(Failure::transient("simulated: it may pass"));
         }
         Behaviour::Unavailable => return Err(Failure::unavailable("simulated outage")),
@@ -192,13 +200,13 @@ async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure>
         }
         Behaviour::Permanent => return Err(Failure::permanent("simulated: never")),
     }
-    match world.sink.effect(&stage.member, &stage.subscription, turn, at) {
+    match world.sink.effect(&context.member, &context.subscription, turn, at) {
         Applied::Applied => {}
         Applied::Duplicate => world.counters.count(|c| c.duplicate_effects += 1),
         Applied::Fenced => world.counters.count(|c| c.fenced_effects += 1),
     }
     if world.random().u8(..4) == 0 {
-        stage.step().await;
+        context.step().await;
     }
     Ok(())
 }

@@ -106,7 +106,7 @@ fn stale_bytes_behind_the_tail_never_decode() {
 /// Goal: bytes that were in a file before it was ours do not decode, however well they fit. Method:
 /// behind the tail of one log put the rounds of another, of the same size at the same place.
 /// Goal: the mark of an orderly close is no end where something lies behind it. Method: behind the
-/// mark a power cut keeps the second of two rounds, the first is lost and then written anew.
+/// mark a power cut keeps the second of two rounds, the first is lost and then rewritten.
 #[test]
 fn a_round_behind_the_mark_of_a_close_never_comes_back_once_it_was_cut() {
     let disk = MemoryDisk::new();

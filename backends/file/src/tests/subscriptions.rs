@@ -136,7 +136,7 @@ fn a_running_subscription_removed_by_force_fails_at_its_next_commit_and_stays_re
     assert!(error.to_string().contains("was removed"), "{error}");
     assert!(states(&log).is_empty(), "the commit did not bring it back");
     let summary = log.subscribe("s").until_end().run(|_| async { Ok::<_, Error>(()) });
-    assert_eq!(block_on(summary).unwrap().turns_done, 3, "it begins anew");
+    assert_eq!(block_on(summary).unwrap().turns_done, 3, "it starts again");
 }
 
 #[test]

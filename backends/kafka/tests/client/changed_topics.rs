@@ -1,5 +1,5 @@
 //! Goal: what happens to a topic under a subscription is handled or said, and never skipped in silence.
-//! Method: topics of a real broker that are trimmed, compacted, widened, deleted and made anew.
+//! Method: topics of a real broker that are trimmed, compacted, widened, deleted and recreated.
 
 use std::collections::HashSet;
 use std::fs;
@@ -39,9 +39,9 @@ fn an_unknown_topic_is_an_error_unless_it_is_to_be_created() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_topic_that_is_deleted_ends_its_run_and_one_made_anew_is_read_from_its_start() {
+fn a_topic_that_is_deleted_ends_its_run_and_a_recreated_one_is_read_from_its_start() {
     let brokers = crate::support::broker();
-    let site = Site::new(&brokers, "anew", 2).set("topic.metadata.refresh.interval.ms", 100);
+    let site = Site::new(&brokers, "recreated", 2).set("topic.metadata.refresh.interval.ms", 100);
     let records = site.fill(10, 10);
     let member = site.join("m1", QUICK);
     site.wait_for_commits(2, records);
@@ -60,14 +60,14 @@ fn a_topic_that_is_deleted_ends_its_run_and_one_made_anew_is_read_from_its_start
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_topic_made_anew_under_a_running_member_ends_its_run_if_it_is_shorter() {
+fn a_topic_recreated_under_a_running_member_ends_its_run_if_it_is_shorter() {
     let brokers = crate::support::broker();
     // So rarely looked at that the member does not see it missing.
     let site = Site::new(&brokers, "swapped", 1).set("topic.metadata.refresh.interval.ms", 600_000);
     let old = site.fill(10, 5);
     let member = site.join("m1", QUICK);
     site.wait_for_commits(1, old);
-    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    Admin::new(&brokers).recreate(&brokers, &site.topic, 1);
     site.append(0, (0..20).map(|n| Record::new("new", n.to_string())));
     let error = member.end().unwrap_err();
     assert!([ErrorKind::NotFound, ErrorKind::NotYetWritten].contains(&error.kind()), "{error:?}");
@@ -86,24 +86,24 @@ fn no_record_of_a_longer_topic_that_replaces_the_old_one_runs() {
     let old = site.fill(1, 5);
     let member = site.join("m1", QUICK);
     site.wait_for_commits(1, old);
-    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    Admin::new(&brokers).recreate(&brokers, &site.topic, 1);
     site.append(0, (0..20).map(|n| Record::new("new", n.to_string())));
     let error = member.end().unwrap_err();
-    assert_eq!(site.story.done().len(), old, "{error}");
+    assert_eq!(site.events.done().len(), old, "{error}");
     assert_eq!(site.finish("m2"), 20);
 }
 
 /// Goal: what a member did of a deleted topic is not taken for done in the next one of that name. Method: it is busy,
-/// and commits all the time, while the topic is made anew; that one has grown longer by the next run.
+/// and commits all the time, while the topic is recreated; that one has grown longer by the next run.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn nothing_of_a_topic_made_anew_passes_for_done_though_a_member_went_on_committing() {
+fn no_record_of_a_recreated_topic_counts_as_done_although_a_member_kept_committing() {
     let brokers = crate::support::broker();
     let site = Site::new(&brokers, "busy", 1).set("topic.metadata.refresh.interval.ms", 600_000);
     site.fill(50, 20);
     let member = site.join("m1", Duration::from_millis(20));
-    site.story.wait_for(300);
-    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    site.events.wait_for(300);
+    Admin::new(&brokers).recreate(&brokers, &site.topic, 1);
     site.append(0, (0..100).map(|n| Record::new("new", n.to_string())));
     let error = member.end().unwrap_err();
     assert!([ErrorKind::NotFound, ErrorKind::NotYetWritten].contains(&error.kind()), "{error:?}");
@@ -112,14 +112,14 @@ fn nothing_of_a_topic_made_anew_passes_for_done_though_a_member_went_on_committi
     assert_eq!(site.finish("m2"), 1000);
 }
 
-/// Goal: a topic made anew has nothing to do with the letters of the one before it, nor a log of letters with those of
+/// Goal: a recreated topic has nothing to do with the letters of the one before it, nor a log of letters with those of
 /// its own predecessor. Method: the new records lie where those lay that were parked.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn letters_of_a_deleted_topic_are_not_taken_for_those_of_the_next_one() {
     let brokers = crate::support::broker();
     let (site, parked) = (Site::new(&brokers, "letters", 1), Site::new(&brokers, "parked", 1));
-    let anew = |topic: &str| Admin::new(&brokers).make_anew(&brokers, topic, 1);
+    let recreate = |topic: &str| Admin::new(&brokers).recreate(&brokers, topic, 1);
     let run = || {
         let builder = site.builder("m").on_exhausted(Policy::park(parked.log())).until_end();
         block_on(builder.run(|turn: Turn| async move {
@@ -134,12 +134,12 @@ fn letters_of_a_deleted_topic_are_not_taken_for_those_of_the_next_one() {
     };
     send(&["a", "a", "a"], "bad");
     assert_eq!(run().unwrap().records_parked, 3);
-    anew(&site.topic);
+    recreate(&site.topic);
     send(&["a", "b", "c", "d", "e"], "good");
     assert_eq!(run().unwrap().records_done, 5);
     send(&["a"], "bad");
     assert_eq!(run().unwrap().records_parked, 1);
-    anew(&parked.topic);
+    recreate(&parked.topic);
     send(&["a"], "good");
     let error = run().unwrap_err();
     assert_eq!(
@@ -181,7 +181,7 @@ fn records_that_were_removed_end_the_run_or_are_skipped_as_chosen() {
         site.append(0, [Record::new("a", "100")]);
         site.wait_for_commits(1, 101);
         member.leave();
-        assert_eq!(site.story.done().len(), 101 - next);
+        assert_eq!(site.events.done().len(), 101 - next);
         let skipped = |warning: &Warning| match warning {
             Warning::Skipped { from, to, .. } => Some((from.get(), to.get())),
             _ => None,
@@ -220,7 +220,7 @@ fn records_that_are_removed_under_a_running_member_are_skipped_as_chosen() {
     open.store(true, std::sync::atomic::Ordering::SeqCst);
     site.wait_for_commits(1, 100);
     member.leave();
-    let done: HashSet<_> = site.story.done().into_keys().map(|(_, offset)| offset.get()).collect();
+    let done: HashSet<_> = site.events.done().into_keys().map(|(_, offset)| offset.get()).collect();
     assert!((90..100).all(|offset| done.contains(&offset)), "{done:?}");
     assert!(done.len() < 100, "nothing was skipped");
 }
@@ -232,12 +232,12 @@ fn partitions_that_are_added_are_read_too() {
     let site = Site::new(&brokers, "wider", 1).set("topic.metadata.refresh.interval.ms", 100);
     site.append(0, [Record::new("a", "")]);
     let member = site.join("m1", QUICK);
-    site.story.wait_for(1);
+    site.events.wait_for(1);
     block_on(Admin::new(&brokers).widen(&site.topic, 3));
     for partition in 1..3 {
         site.append(partition, (0..10).map(|n| Record::new("a", n.to_string())));
     }
-    site.story.wait_for(21);
+    site.events.wait_for(21);
     member.leave();
     assert_eq!(site.committed_total(3), 21);
     site.assert_sound(Some(0));
@@ -270,8 +270,8 @@ fn a_damaged_record_ends_the_run_and_is_still_there_when_it_is_repaired() {
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error:?}");
     assert_eq!(error.offset(), Some(Offset::new(3)));
     change(b'b');
-    let left = 9 - site.story.done().len() as u64;
-    assert!(left >= 6, "{:?}", site.story.done());
+    let left = 9 - site.events.done().len() as u64;
+    assert!(left >= 6, "{:?}", site.events.done());
     assert_eq!(site.finish("m2"), left);
 }
 
@@ -376,14 +376,14 @@ fn records_that_compaction_removes_above_an_unfinished_one_hold_nothing_up() {
     site.append(0, (1..100).map(|n| Record::new(format!("{}", n % 10), n.to_string())));
     // Everything but the first is finished, and known to be, when the member ends.
     let consumer = site.builder("m1").build().unwrap();
-    let story = site.story.clone();
+    let events = site.events.clone();
     let run = consumer.run(move |turn: Turn| {
-        let story = story.clone();
+        let events = events.clone();
         async move {
             if turn.offset() == Offset::ZERO {
                 std::future::pending::<()>().await;
             }
-            story.tell(crate::support::Step::Done((turn.partition(), turn.offset())));
+            events.tell(crate::support::Step::Done((turn.partition(), turn.offset())));
             Ok::<_, Error>(())
         }
     });
@@ -412,6 +412,6 @@ fn records_that_compaction_removes_above_an_unfinished_one_hold_nothing_up() {
     let member = site.join("m2", QUICK);
     site.wait_for_commits(1, appended);
     member.leave();
-    let repeated = site.story.done().into_iter().filter(|(_, times)| *times > 1).count();
+    let repeated = site.events.done().into_iter().filter(|(_, times)| *times > 1).count();
     assert_eq!(repeated, 0, "what was finished above the gap runs again");
 }

@@ -43,7 +43,7 @@ fn a_mirrored_commit_resumes_at_its_offset() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_mirrored_commit_resumes_at_its_offset_where_its_source_is_unknown() {
     let (source, text) = handled_100();
-    Admin::new(&broker()).make_anew(&broker(), &source.topic, 1);
+    Admin::new(&broker()).recreate(&broker(), &source.topic, 1);
     for text in [without_origin(&text), text] {
         let mirror = site(110);
         commit(&mirror, 100, &text);
@@ -55,7 +55,7 @@ fn a_mirrored_commit_resumes_at_its_offset_where_its_source_is_unknown() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_late_commit_for_a_deleted_topic_is_discarded_and_logged() {
     let (site, text) = handled_100();
-    Admin::new(&broker()).make_anew(&broker(), &site.topic, 1);
+    Admin::new(&broker()).recreate(&broker(), &site.topic, 1);
     site.fill(1, 110);
     for text in [text.clone(), without_origin(&text)] {
         commit(&site, 100, &text);
@@ -101,7 +101,7 @@ fn a_running_member_stops_when_its_topic_is_recreated() {
     let site = site(0);
     let member = site.join("m1", Duration::ZERO);
     member.wait_for_partitions(1);
-    Admin::new(&broker()).make_anew(&broker(), &site.topic, 1);
+    Admin::new(&broker()).recreate(&broker(), &site.topic, 1);
     site.fill(1, 10);
     assert_eq!(member.end().unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(site.finish("m2"), 10);

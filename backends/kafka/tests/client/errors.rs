@@ -135,7 +135,7 @@ fn a_member_survives_an_outage_that_outlasts_a_request_to_its_coordinator() {
     cluster.faults().broker_down(-1).unwrap();
     block_on(sleep(Duration::from_secs(8)));
     cluster.faults().broker_up(-1).unwrap();
-    site.story.wait_for(site.fill(1, 1));
+    site.events.wait_for(site.fill(1, 1));
     assert_eq!(member.leave().records_done, 1);
 }
 

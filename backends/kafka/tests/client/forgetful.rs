@@ -1,6 +1,6 @@
 //! Clusters that say for a moment that they have no broker, as those do whose brokers all hung.
 //!
-//! librdkafka believes it. Clients that never asked again were left without a broker for good.
+//! librdkafka believes it. Clients that never asked again were left without a broker permanently.
 
 use std::thread;
 use std::time::Duration;
@@ -45,7 +45,7 @@ fn who_starts_to_send_or_joins_while_there_is_no_broker_goes_on_when_they_are_ba
         let builder = site.builder("m1");
         let records = forgotten(&forgetful, || site.fill_by(&log, 10, 10));
         let member = forgotten(&forgetful, || site.run(builder, |_| async {}));
-        site.story.wait_for(records);
+        site.events.wait_for(records);
         member.leave();
         site.assert_sound(None);
     }
@@ -59,13 +59,13 @@ fn members_and_senders_that_are_told_there_is_no_broker_go_on_when_they_are_back
         let log = site.log();
         let mut records = site.fill_by(&log, 10, 10);
         let member = site.join("m1", Duration::ZERO);
-        site.story.wait_for(records);
+        site.events.wait_for(records);
         for times in 1..=10 {
             forgetful.forget();
             forgetful.wait_until_forgot(3 * times);
             forgetful.remember();
             records += site.fill_by(&log, 10, 10);
-            site.story.wait_for(records);
+            site.events.wait_for(records);
         }
         site.wait_for_commits(2, records);
         member.leave();

@@ -373,6 +373,6 @@ fn a_group_that_the_broker_does_not_find_has_no_progress() {
     assert_eq!(block_on(log.store().list_of(&site.subscription, &[log.info()])).unwrap(), []);
     assert_eq!(block_on(log.lag(&site.subscription)).unwrap().iter().sum::<u64>(), 4);
     let member = site.join("m1", Duration::ZERO);
-    site.story.wait_for(4);
+    site.events.wait_for(4);
     assert_eq!(member.leave().records_done, 4);
 }

@@ -25,14 +25,14 @@ fn a_broken_connection_repeats_nothing() {
     let records = site.fill(50, 20);
     let member = site.join("m1", QUICK);
     for part in 1..4 {
-        site.story.wait_for(records * part / 4);
+        site.events.wait_for(records * part / 4);
         cluster.faults().broker_down(-1).unwrap();
         cluster.faults().broker_up(-1).unwrap();
     }
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     member.leave();
     assert_eq!(site.committed_total(4), records);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -44,16 +44,16 @@ fn leaders_that_move_repeat_nothing() {
     let records = site.fill(50, 20);
     let member = site.join("m1", QUICK);
     for part in 1..4 {
-        site.story.wait_for(records * part / 4);
+        site.events.wait_for(records * part / 4);
         for partition in 0..4 {
             let leader = 1 + (partition + part as i32) % 3;
             cluster.faults().partition_leader(&site.topic, partition, Some(leader)).unwrap();
         }
     }
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     member.leave();
     assert_eq!(site.committed_total(4), records);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -83,9 +83,9 @@ fn a_partition_without_a_leader_keeps_no_other_waiting_and_is_claimed_when_it_ha
     let builder = site.builder("m1");
     cluster.faults().partition_leader(&site.topic, 0, None).unwrap();
     let member = site.run(builder, |_| crate::support::sleep(QUICK));
-    site.story.wait_for(10);
+    site.events.wait_for(10);
     cluster.faults().partition_leader(&site.topic, 0, Some(1)).unwrap();
-    site.story.wait_for(15);
+    site.events.wait_for(15);
     assert_eq!(member.leave().records_done, 15);
 }
 
@@ -95,17 +95,17 @@ fn a_member_without_its_coordinator_starts_nothing_once_its_session_is_over() {
     let site = Site::mocked(&cluster, "session", 4).set("session.timeout.ms", 1000);
     let records = site.fill(100, 20);
     let member = site.join("m1", QUICK);
-    site.story.wait_for(100);
+    site.events.wait_for(100);
     cluster.faults().broker_down(-1).unwrap();
     let revoked = |steps: &[Step]| steps.iter().filter(|s| matches!(s, Step::Revoked(_))).count();
-    site.story.wait("end of the session", |steps| revoked(steps) == 4);
+    site.events.wait("end of the session", |steps| revoked(steps) == 4);
     cluster.faults().broker_up(-1).unwrap();
     site.wait_for_commits(4, records);
     member.leave();
     assert_eq!(site.committed_total(4), records);
 
     let mut owned = [false; 4];
-    for step in site.story.steps() {
+    for step in site.events.steps() {
         match step {
             Step::Assigned(of) => owned[of.partition.get() as usize] = true,
             Step::Revoked(of) => owned[of.partition.get() as usize] = false,
@@ -119,7 +119,7 @@ fn a_member_without_its_coordinator_starts_nothing_once_its_session_is_over() {
 }
 
 /// Goal: who may have been given up starts nothing, though it still reaches the leaders of its partitions. Method:
-/// the group is formed anew, during which librdkafka looks at no session, and its coordinator takes nothing.
+/// the group is formed again, during which librdkafka looks at no session, and its coordinator takes nothing.
 #[test]
 fn a_member_whose_coordinator_is_away_during_a_rebalance_starts_nothing_after_a_while() {
     let cluster = Cluster::new(1);
@@ -137,7 +137,7 @@ fn a_member_whose_coordinator_is_away_during_a_rebalance_starts_nothing_after_a_
     let rebalance = [Answer::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS];
     cluster.faults().request_errors(Api::Heartbeat, &rebalance);
     member.wait("end of the turns", |handle| handle.counts().turns_open == 0);
-    assert!(site.story.done().len() < records, "it went on to the end");
+    assert!(site.events.done().len() < records, "it went on to the end");
     let waits =
         |warning| matches!(warning, Warning::MemberWaits { why } if why.contains("no turn"));
     let mut warnings = std::iter::from_fn(|| warned.recv_timeout(PATIENCE).ok());
@@ -168,12 +168,12 @@ fn commits_that_are_refused_or_unanswered_are_made_again() {
     // Before the claims have gone through, and later.
     cluster.faults().request_errors(Api::OffsetCommit, &trouble);
     cluster.faults().request_errors(Api::OffsetFetch, &trouble[..4]);
-    site.story.wait_for(records / 2);
+    site.events.wait_for(records / 2);
     cluster.faults().request_errors(Api::OffsetCommit, &trouble);
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     member.leave();
     assert_eq!(site.committed_total(4), records);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -189,7 +189,7 @@ fn a_commit_whose_connection_breaks_does_not_cost_the_session() {
         records += site.fill(4, 10);
         site.wait_for_commits(4, records);
     }
-    let steps = site.story.steps();
+    let steps = site.events.steps();
     assert!(!steps.iter().any(|step| matches!(step, Step::Revoked(_))), "the session was lost");
     member.leave();
 }
@@ -205,7 +205,7 @@ fn a_member_that_the_group_has_forgotten_comes_back() {
         (2, Api::OffsetCommit, Answer::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION),
         (3, Api::OffsetCommit, Answer::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID),
     ] {
-        site.story.wait_for(records * part / 4);
+        site.events.wait_for(records * part / 4);
         cluster.faults().request_errors(api, &[answer]);
     }
     site.wait_for_commits(4, records);
@@ -233,14 +233,14 @@ fn partitions_that_were_paused_when_they_were_lost_are_read_on_when_they_come_ba
             }
         }
     });
-    site.story.wait("turn of each partition", |steps| steps.len() == 8);
+    site.events.wait("turn of each partition", |steps| steps.len() == 8);
     let deadline = Instant::now() + PATIENCE;
     while cluster.is_read_within(Duration::from_millis(500)) {
         assert!(Instant::now() < deadline, "nothing is paused: {:?}", member.handle.load());
     }
     cluster.faults().request_errors(Api::Heartbeat, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID]);
     let assigned = |steps: &[Step]| steps.iter().filter(|s| matches!(s, Step::Assigned(_))).count();
-    site.story.wait("return of the partitions", |steps| assigned(steps) == 8);
+    site.events.wait("return of the partitions", |steps| assigned(steps) == 8);
     open.store(true, Ordering::SeqCst);
     site.wait_for_commits(4, 48);
     member.leave();
@@ -306,7 +306,7 @@ fn leaving_does_not_wait_for_a_coordinator_that_is_away() {
     site.fill(1, 10);
     let builder = site.builder("m1").drain_within(Duration::from_secs(1));
     let member = site.run(builder, |_| crate::support::sleep(QUICK));
-    site.story.wait_for(10);
+    site.events.wait_for(10);
     cluster.faults().broker_down(-1).unwrap();
     let begun = Instant::now();
     member.handle.request_shutdown();

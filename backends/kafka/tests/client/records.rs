@@ -129,7 +129,7 @@ fn metadata_of_other_clients_is_ignored_and_their_offset_counts() {
     let member = site.join("m1", QUICK);
     site.wait_for_commits(texts.len() as i32, 10 * texts.len());
     member.leave();
-    let done: HashSet<_> = site.story.done().into_keys().collect();
+    let done: HashSet<_> = site.events.done().into_keys().collect();
     assert_eq!(done.len(), 6 * texts.len());
     assert!(done.iter().all(|(_, offset)| offset.get() >= 4));
 }
@@ -149,7 +149,7 @@ fn a_record_that_is_held_for_ever_holds_a_share_of_the_budget_and_no_more() {
     });
     // A quarter of the budget is the partition's: what is held behind the record, and it.
     let done = |steps: &[Step], of| steps.iter().filter(|step| partition(step) == Some(of)).count();
-    site.story.wait("flow of the others", |steps| {
+    site.events.wait("flow of the others", |steps| {
         [0, 1, 3].iter().all(|of| done(steps, *of) == 1000) && done(steps, 2) >= 90
     });
     let load = member.handle.load();
@@ -181,11 +181,11 @@ fn what_is_known_of_finished_records_never_outgrows_the_metadata_that_the_broker
     for _ in 0..20 {
         assert!(longest() <= 200, "{} characters", longest());
     }
-    assert!(site.story.done().len() < 200, "it went on without room for what it finishes");
+    assert!(site.events.done().len() < 200, "it went on without room for what it finishes");
     open.store(true, Ordering::SeqCst);
     site.wait_for_commits(1, 400);
     member.leave();
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn equal_keys_of_two_topics_and_of_two_partitions_are_groups_of_their_own() {
             }
         }
     });
-    site.story.wait_for(40);
+    site.events.wait_for(40);
     member.leave();
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
 }

@@ -125,7 +125,7 @@ fn a_broker_that_is_gone_for_longer_than_the_session_costs_no_record_no_order_an
     let log = site.options().create(NonZeroU32::new(4).unwrap(), 1).connect_blocking().unwrap();
     let mut records = site.fill_by(&log, 20, 100);
     let member = site.join("m1", Duration::from_millis(20));
-    site.story.wait_for(records / 4);
+    site.events.wait_for(records / 4);
     broker.operate(&["pause"]);
     block_on(crate::support::sleep(Duration::from_secs(outage)));
     broker.operate(&["resume"]);
@@ -133,8 +133,8 @@ fn a_broker_that_is_gone_for_longer_than_the_session_costs_no_record_no_order_an
     records += site.fill(20, 10);
     site.wait_for_commits(4, records);
     member.leave();
-    assert_eq!(site.story.done().len(), records);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.done().len(), records);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -150,14 +150,14 @@ fn a_static_member_continues_after_the_broker_was_down_for_longer_than_its_sessi
     let log = site.options().create(NonZeroU32::new(4).unwrap(), 1).connect_blocking().unwrap();
     let records = site.fill_by(&log, 10, 100);
     let member = site.join("m1", Duration::from_millis(100));
-    site.story.wait_for(records / 20);
+    site.events.wait_for(records / 20);
     broker.operate(&["halt"]);
-    site.story.wait("the end of the session", |steps| {
+    site.events.wait("the end of the session", |steps| {
         steps.iter().any(|step| matches!(step, Step::Revoked(_)))
     });
     broker.operate(&["restart"]);
     site.wait_for_commits(4, records);
     member.leave();
-    assert_eq!(site.story.done().len(), records);
+    assert_eq!(site.events.done().len(), records);
     site.assert_sound(Some(0));
 }

@@ -26,9 +26,9 @@ fn an_eager_handoff_waits_for_drain_within_beyond_the_poll_interval() {
 fn long_handoff(protocol: Protocol) {
     let site = Site::new(&broker(), "long", 2).protocol(protocol).set("max.poll.interval.ms", 6000);
     (0..2).for_each(|partition| site.append(partition, [Record::new("a", "1")]));
-    let story = site.story.clone();
+    let events = site.events.clone();
     let blocking = move |turn: Turn| {
-        story.tell(Step::Begun((turn.partition(), turn.offset())));
+        events.tell(Step::Begun((turn.partition(), turn.offset())));
         std::thread::sleep(Duration::from_secs(10));
         Ok::<_, Error>(())
     };
@@ -36,13 +36,13 @@ fn long_handoff(protocol: Protocol) {
         (site.builder("m1").drain_within(PATIENCE).build().unwrap(), site.builder("m2"));
     let first = Member::start(consumer, |consumer| block_on(consumer.run_blocking(2, blocking)));
     let begun = |steps: &[Step]| steps.iter().filter(|it| matches!(it, Step::Begun(_))).count();
-    site.story.wait("both turns", |steps| begun(steps) == 2);
+    site.events.wait("both turns", |steps| begun(steps) == 2);
     let second = site.run(next, |_| async {});
     second.wait_for_partitions(1);
     site.wait_for_commits(2, 2);
     first.leave();
     second.leave();
-    assert_eq!(begun(&site.story.steps()), 2);
+    assert_eq!(begun(&site.events.steps()), 2);
 }
 
 /// The coordinator gives a returning static member its old assignment (KAFKA-12759).
@@ -65,12 +65,12 @@ fn a_topic_that_static_members_add_in_a_rolling_restart_is_read() {
             member.wait_for_partitions(1);
             member
         });
-        site.story.wait_for(records);
+        site.events.wait_for(records);
         for member in members {
             member.wait("readiness", |handle| handle.health().ready);
             member.leave();
         }
-        assert_eq!(site.story.repeats(), 0, "{protocol:?}");
+        assert_eq!(site.events.repeats(), 0, "{protocol:?}");
     }
 }
 

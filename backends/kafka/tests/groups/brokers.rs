@@ -51,13 +51,13 @@ fn refused_logins_are_retried_after_earlier_ones_succeeded() {
     let (cluster, proxy, site) = proxied("logins");
     let site = with_login(site);
     let member = site.join("m1", QUICK);
-    site.story.wait_for(site.fill(2, 5));
+    site.events.wait_for(site.fill(2, 5));
     proxy.refusals.store(8, Ordering::SeqCst);
     cluster.faults().broker_down(-1).unwrap();
     cluster.faults().broker_up(-1).unwrap();
     member.wait("refusals", |_| proxy.refusals.load(Ordering::SeqCst) == 0);
     site.fill(2, 5);
-    member.wait("records", |_| site.story.done().len() == 20);
+    member.wait("records", |_| site.events.done().len() == 20);
     member.leave();
 }
 
@@ -70,7 +70,7 @@ fn a_restart_needs_few_logins() {
     assert_eq!(direct.finish("m1"), 1);
     let site = with_login(site);
     let member = site.join("m2", QUICK);
-    site.story.wait_for(direct.fill(1, 1));
+    site.events.wait_for(direct.fill(1, 1));
     member.leave();
     // Five without a retry: two for the log and three for the member.
     let logins = proxy.logins.load(Ordering::SeqCst);
@@ -91,7 +91,7 @@ fn a_full_group_or_a_throttled_request_is_retried() {
     }
     let (builder, warnings) = with_warnings(site.builder("m1"));
     let member = site.run(builder, |_| async {});
-    member.wait("records", |_| site.story.done().len() == records);
+    member.wait("records", |_| site.events.done().len() == records);
     member.leave();
     let waits = warning(&warnings, "no partitions are assigned yet");
     assert!(waits.contains("JoinGroup failed"), "{waits}");
@@ -130,7 +130,7 @@ fn the_fetch_wait_grows_while_fetches_return_nothing() {
     let records = site.fill(2, 5);
     proxy.storage_latency_ms.store(400, Ordering::SeqCst);
     let member = site.join("m1", QUICK);
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     member.leave();
     site.assert_sound(Some(0));
 }
@@ -146,7 +146,7 @@ fn a_chosen_fetch_wait_that_returns_nothing_is_reported() {
     assert!(warning(&warnings, "`fetch.wait.max.ms`").contains(&site.topic));
     assert!(!member.handle.health().ready);
     proxy.storage_latency_ms.store(0, Ordering::SeqCst);
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     member.wait("readiness", |handle| handle.health().ready);
     member.leave();
 }
@@ -184,7 +184,7 @@ fn a_member_that_has_lost_its_session_is_not_ready_until_it_has_joined_again() {
         });
         cluster.set_errors(join, &[]);
         member.wait("readiness", |handle| handle.health().ready);
-        site.story.wait_for(site.fill(1, 1));
+        site.events.wait_for(site.fill(1, 1));
         member.leave();
     }
 }
@@ -197,7 +197,7 @@ fn a_member_with_its_own_store_starts_nothing_without_its_coordinator() {
     site.append(0, [Record::new("a", "1")]);
     let (builder, warnings) = with_warnings(site.builder("m1").store(MemoryStore::new()));
     let member = site.run(builder, |_| sleep(Duration::ZERO));
-    site.story.wait_for(1);
+    site.events.wait_for(1);
     let apis = [Api::JoinGroup, Api::OffsetFetch];
     for api in apis {
         let away = [Answer::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE; 10_000];
@@ -208,11 +208,11 @@ fn a_member_with_its_own_store_starts_nothing_without_its_coordinator() {
     warning(&warnings, "no turn starts");
     site.append(0, [Record::new("a", "2")]);
     member.wait("the record", |handle| handle.load().held.records == 1);
-    assert_eq!(site.story.done().len(), 1);
+    assert_eq!(site.events.done().len(), 1);
     for api in apis {
         cluster.faults().clear_request_errors(api);
     }
-    site.story.wait_for(2);
+    site.events.wait_for(2);
     member.leave();
 }
 

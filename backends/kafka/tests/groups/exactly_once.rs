@@ -25,7 +25,7 @@ use rdkafka::{ClientConfig, TopicPartitionList};
 use crate::support::{
     Admin, Cluster, Member, PATIENCE, Site, Step, broker, broker_has, proxy, sleep, supported,
 };
-use crate::{Door, QUICK};
+use crate::{Gate, QUICK};
 
 const KEYS: usize = 20;
 const PARTITIONS: i32 = 4;
@@ -93,19 +93,19 @@ impl Pipe {
         builder: ConsumerBuilder,
         rest: impl Fn(Turn, Output) -> F + Send + Sync + 'static,
     ) -> Member {
-        let (story, output) = (self.site.story.clone(), self.output.clone());
+        let (events, output) = (self.site.events.clone(), self.output.clone());
         let handler = move |turn: Turn| {
             let emitted = turn.records().iter().try_for_each(|stored| {
                 let key = stored.key().unwrap().to_string();
                 let record = |part| Record::new(key.clone(), format!("{}{part}", number(stored)));
                 ["a", "b"].into_iter().try_for_each(|it| turn.emit_for(stored, &output, record(it)))
             });
-            let (story, place) = (story.clone(), (turn.partition(), turn.offset()));
+            let (events, place) = (events.clone(), (turn.partition(), turn.offset()));
             let rest = rest(turn, output.clone());
             async move {
                 emitted?;
                 rest.await?;
-                story.tell(Step::Done(place));
+                events.tell(Step::Done(place));
                 Ok::<_, Failure>(())
             }
         };
@@ -182,21 +182,21 @@ fn refuse(api: Api, response: &mut [u8], answer: Answer) {
     response[at..at + 2].copy_from_slice(&(answer as i16).to_be_bytes());
 }
 
-/// Once it is armed, the next response of one type and all later ones wait until the door opens.
+/// Once it is armed, the next response of one type and all later ones wait until the gate opens.
 #[derive(Clone, Default)]
 struct Freezer {
     is_armed: Arc<AtomicBool>,
     is_frozen: Arc<AtomicBool>,
-    door: Door,
+    gate: Gate,
 }
 
 impl Freezer {
     fn before(&self, pipe: &Pipe, step: Api) -> Pipe {
-        let Self { is_armed, is_frozen, door } = self.clone();
+        let Self { is_armed, is_frozen, gate } = self.clone();
         let frozen = pipe.behind(move |api, _| {
             is_frozen.fetch_or(api == step && is_armed.load(SeqCst), SeqCst);
             if is_frozen.load(SeqCst) {
-                door.pass();
+                gate.pass();
             }
         });
         frozen.set("transaction.timeout.ms", 4000).set("session.timeout.ms", 3000)
@@ -220,7 +220,7 @@ fn a_member_that_stops_at_any_step_of_a_transaction_and_returns_adds_no_output()
         first.wait("freeze", |_| freezer.is_frozen.load(SeqCst));
         let second = pipe.join("m2");
         pipe.expect(|_| true);
-        freezer.door.open();
+        freezer.gate.open();
         second.wait("return of the first", |handle| handle.partitions().len() < 4);
         pipe.fill(5);
         pipe.finish([first, second]);
@@ -252,7 +252,7 @@ fn a_redrive_finishes_only_in_the_transaction_of_its_outputs() {
         // These follow the redriven records, so they show that the redrive has ended.
         pipe.fill(1);
         pipe.expect(|_| true);
-        freezer.door.open();
+        freezer.gate.open();
         pipe.finish([first, second]);
     };
     thread::scope(|scope| {
@@ -307,13 +307,13 @@ fn finished_records_of_a_lost_partition_run_again_for_their_outputs() {
     let member = pipe.start(builder, |_, _| async { Ok(()) });
     // The first commit may include these.
     pipe.fill(1);
-    pipe.site.story.wait_for(KEYS);
+    pipe.site.events.wait_for(KEYS);
     pipe.fill(5);
-    pipe.site.story.wait_for(KEYS * 6);
+    pipe.site.events.wait_for(KEYS * 6);
     evicts.store(true, SeqCst);
-    member.wait("repeats", |_| pipe.site.story.repeats() as usize >= KEYS * 5);
+    member.wait("repeats", |_| pipe.site.events.repeats() as usize >= KEYS * 5);
     pipe.fill(1);
-    pipe.site.story.wait_for(KEYS * 7);
+    pipe.site.events.wait_for(KEYS * 7);
     member.leave();
     pipe.finish([]);
 }
@@ -380,7 +380,7 @@ fn a_revocation_during_a_slow_commit_evicts_no_member() {
     first.wait("a slow commit", |_| freezer.is_frozen.load(SeqCst));
     let second = pipe.join("m2");
     second.wait_for_partitions(2);
-    assert_eq!((crate::revoked(&pipe.site.story.steps()), pipe.site.story.repeats()), (2, 0));
+    assert_eq!((crate::revoked(&pipe.site.events.steps()), pipe.site.events.repeats()), (2, 0));
     pipe.finish([first, second]);
 }
 
@@ -406,10 +406,10 @@ fn handoffs_commit_outputs_with_their_offsets_under_every_protocol() {
             pipe.fill(10);
             guest.leave();
         }
-        pipe.site.story.wait_for(KEYS * 80);
+        pipe.site.events.wait_for(KEYS * 80);
         first.leave();
         pipe.finish([]);
-        assert_eq!(pipe.site.story.repeats(), 0, "{protocol:?}");
+        assert_eq!(pipe.site.events.repeats(), 0, "{protocol:?}");
     };
     let protocols = supported([Protocol::Cooperative, Protocol::Eager, Protocol::Consumer]);
     thread::scope(|scope| protocols.for_each(|it| _ = scope.spawn(move || run(it))));
@@ -430,13 +430,13 @@ fn an_aborted_transaction_is_sent_again_and_its_offsets_never_count() {
     member.wait_for_partitions(4);
     refusals.store(u32::MAX, SeqCst);
     pipe.fill(5);
-    pipe.site.story.wait_for(KEYS * 5);
+    pipe.site.events.wait_for(KEYS * 5);
     let before = refusals.load(SeqCst);
     member.wait("aborts", |_| refusals.load(SeqCst) < before - 3);
     assert_eq!((pipe.site.committed_total(PARTITIONS), pipe.outputs().len()), (0, 0));
     refusals.store(0, SeqCst);
     pipe.finish([member]);
-    assert_eq!(pipe.site.story.repeats(), 0);
+    assert_eq!(pipe.site.events.repeats(), 0);
 }
 
 /// The last is an unknown outcome: the broker has committed, and the producer takes itself for fenced.
@@ -463,7 +463,7 @@ fn a_producer_with_an_invalid_id_or_epoch_is_replaced() {
         member.wait("the failure", |handle| handle.counts().commits_failed > 0);
         pipe.fill(5);
         pipe.finish([member]);
-        assert_eq!(pipe.site.story.repeats(), 0, "{step:?}");
+        assert_eq!(pipe.site.events.repeats(), 0, "{step:?}");
     };
     let cases = [
         (Api::AddOffsetsToTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_ID_MAPPING),
@@ -485,7 +485,7 @@ fn a_fenced_producer_stops_no_member_and_repeats_no_handler() {
     pipe.expect(|_| true);
     assert!(member.handle.counts().commits_failed > 0);
     pipe.finish([member]);
-    assert_eq!(pipe.site.story.repeats(), 0);
+    assert_eq!(pipe.site.events.repeats(), 0);
 }
 
 #[test]
@@ -670,7 +670,7 @@ fn outputs_that_outlast_the_default_timeout_get_more_time() {
     pipe.expect(|_| true);
     assert!(member.end().unwrap().commits_failed > 0);
     pipe.finish([]);
-    assert_eq!(pipe.site.story.repeats(), 0);
+    assert_eq!(pipe.site.events.repeats(), 0);
 }
 
 #[test]
@@ -803,5 +803,5 @@ fn brokers_that_cannot_fence_a_transaction_are_refused() {
     let error = site.run(builder, |_| async {}).end().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
     assert!(error.to_string().contains("Kafka 2.5"), "{error}");
-    assert_eq!(site.story.steps(), []);
+    assert_eq!(site.events.steps(), []);
 }

@@ -15,10 +15,10 @@ fn brokers_that_hang_and_restart_one_by_one_cost_no_record_and_no_order() {
     site.options().create(six, 3).connect_blocking().unwrap();
     let member = site.join("m1", Duration::from_millis(1));
     let mut records = site.fill(50, 4);
-    site.story.wait_for(records / 2);
+    site.events.wait_for(records / 2);
     // One that hangs: its partitions go on when it does, or when others lead them.
     brokers.operate(&["pause", "--node", "1"]);
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     brokers.operate(&["resume", "--node", "1"]);
     records += site.fill(50, 4);
     site.wait_for_commits(6, records);
@@ -27,6 +27,6 @@ fn brokers_that_hang_and_restart_one_by_one_cost_no_record_and_no_order() {
     records += site.fill(50, 4);
     site.wait_for_commits(6, records);
     member.leave();
-    assert_eq!(site.story.done().len(), records);
+    assert_eq!(site.events.done().len(), records);
     site.assert_sound(None);
 }

@@ -117,7 +117,7 @@ fn wait(what: &str, mut is_there: impl FnMut() -> bool) {
 /// Goal: a member that drains while partitions are added keeps no partition that the group has given
 /// to another, and reads those that it is given. Method: a new partition ends the wait for the drain; some
 /// turns are slow, and partitions come, one for each look that members take at the topic, until the other
-/// members have any. Not for ever: each has the group begin anew.
+/// members have any. Not for ever: each has the group rebalance.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn partitions_that_are_added_during_a_handoff_leave_none_with_two_owners_or_unread() {
@@ -195,7 +195,7 @@ fn grow_during_a_handoff(brokers: &str, protocol: Protocol, names: &[&str]) {
         match event {
             Event::Own { partition, owner, .. } => {
                 let let_go = owned.insert((owner.member.clone(), partition));
-                assert!(let_go, "{} has {partition} anew, and never let it go", owner.member);
+                assert!(let_go, "{} has {partition} again, and never let it go", owner.member);
             }
             Event::Drop { partition, owner, .. } => {
                 owned.remove(&(owner.member, partition));
@@ -209,7 +209,7 @@ fn grow_during_a_handoff(brokers: &str, protocol: Protocol, names: &[&str]) {
     assert!(report.is_sound(), "{report}");
 }
 
-/// Goal: a member that was asked anew before it had answered goes on taking part in the group. Method: one
+/// Goal: a member that was asked again before it had answered goes on taking part in the group. Method: one
 /// partition comes while the first member drains, and later one more member, and nothing else.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
@@ -253,7 +253,7 @@ fn records(count: usize) -> impl Iterator<Item = Record> {
 
 /// What was handled, by partition and offset.
 fn handled(site: &Site) -> Vec<(u32, u64)> {
-    let places = site.story.done().into_keys();
+    let places = site.events.done().into_keys();
     let mut places: Vec<_> =
         places.map(|(of, offset)| (of.partition.get(), offset.get())).collect();
     places.sort_unstable();
@@ -272,7 +272,7 @@ fn a_partition_that_is_added_while_a_member_runs_is_read_from_its_first_record()
     member.wait_for_partitions(1);
     block_on(Admin::new(&brokers).widen(&site.topic, 2));
     site.append(1, records(3));
-    site.story.wait_for(3);
+    site.events.wait_for(3);
     member.leave();
     assert_eq!(handled(&site), [(1, 0), (1, 1), (1, 2)]);
 }
@@ -292,7 +292,7 @@ fn a_partition_that_was_added_while_nobody_ran_is_read_from_its_first_record() {
     };
     block_on(log.store().claim(&key, Epoch::FIRST, Some(Offset::new(5)))).unwrap();
     let member = site.run(site.builder("m1").start(Start::Latest), async |_| {});
-    site.story.wait_for(3);
+    site.events.wait_for(3);
     member.leave();
     assert_eq!(handled(&site), [(1, 0), (1, 1), (1, 2)]);
 }

@@ -11,14 +11,14 @@ use procession_kafka::Protocol;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
 use crate::support::{Member, Site, broker, proxy, sleep};
-use crate::{Door, QUICK};
+use crate::{Gate, QUICK};
 
 /// A member that joins again, while a proxy holds back the response to one step of that.
 struct Rejoining {
     member: Member,
     /// The owner of the only partition, unless that is `member`.
     owner: Option<Member>,
-    door: Door,
+    gate: Gate,
     has_left: Arc<AtomicBool>,
 }
 
@@ -28,9 +28,9 @@ impl Rejoining {
         let site = site.set("session.timeout.ms", 40_000);
         let owner = is_standby.then(|| site.join("m1", QUICK));
         owner.iter().for_each(|owner| owner.wait_for_partitions(1));
-        let (door, [is_held, has_left]) = (Door::default(), [(); 2].map(|()| Arc::default()));
+        let (gate, [is_held, has_left]) = (Gate::default(), [(); 2].map(|()| Arc::default()));
         let (inside, holds, leaves): (_, Arc<AtomicBool>, Arc<AtomicBool>) =
-            (door.clone(), Arc::clone(&is_held), Arc::clone(&has_left));
+            (gate.clone(), Arc::clone(&is_held), Arc::clone(&has_left));
         let heartbeats = AtomicU32::new(0);
         let brokers = proxy(&broker(), move |request, response| {
             if request.is(Api::Heartbeat) && heartbeats.fetch_add(1, SeqCst) == 3 {
@@ -45,7 +45,7 @@ impl Rejoining {
         let site = site.through(brokers);
         let member = site.run(site.builder("m2").drain_within(QUICK), |_| async {});
         member.wait("second join", |_| is_held.load(SeqCst));
-        Self { member, owner, door, has_left }
+        Self { member, owner, gate, has_left }
     }
 }
 
@@ -53,12 +53,12 @@ impl Rejoining {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
     let run = |step, protocol, is_standby| {
-        let Rejoining { member, owner, door, has_left } =
+        let Rejoining { member, owner, gate, has_left } =
             Rejoining::until(step, protocol, is_standby);
         member.handle.request_shutdown();
         // The test is weaker, but still passes, if the member has not begun to leave by then.
         block_on(sleep(Duration::from_millis(500)));
-        door.open();
+        gate.open();
         member.end().unwrap();
         assert!(has_left.load(SeqCst), "{step:?}, {protocol:?}, standby: {is_standby}");
         if let Some(owner) = owner {
@@ -77,13 +77,13 @@ fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_whose_rebalance_does_not_end_says_that_it_could_not_leave() {
-    let Rejoining { member, owner, door, .. } =
+    let Rejoining { member, owner, gate, .. } =
         Rejoining::until(Api::JoinGroup, Protocol::Cooperative, true);
     member.handle.request_shutdown();
     let error = member.end().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
     assert!(error.to_string().contains("session.timeout.ms"), "{error}");
-    door.open();
+    gate.open();
     if let Some(owner) = owner {
         owner.leave();
     }

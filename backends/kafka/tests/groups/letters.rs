@@ -66,7 +66,7 @@ impl Shop {
         }
     }
 
-    /// To the end of the topic, and of what was ordered back.
+    /// To the end of the topic, and of what was redriven.
     fn run(&self, member: &str, policy: fn(KafkaLog) -> Policy) -> Summary {
         let run = self.builder(member, policy).until_end().run(self.handler());
         block_on(run).unwrap()
@@ -154,7 +154,7 @@ fn who_takes_a_partition_over_keeps_its_parked_group_and_brings_it_back() {
     block_on(shop.letters().redrive(BAD)).unwrap();
     second.wait("return", |handle| handle.counts().records_redriven == 5);
     assert!(ordered.elapsed() < PATIENCE / 6, "it took {:?}", ordered.elapsed());
-    println!("ordered back and done within {:?}", ordered.elapsed());
+    println!("redriven and done within {:?}", ordered.elapsed());
     shop.site.fill(GROUPS, 1);
     second.wait("newest record", |_| shop.done.lock().unwrap().len() == 6);
     // Those of the other groups too, which may come later.

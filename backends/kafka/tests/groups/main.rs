@@ -60,8 +60,8 @@ fn a_turn_may_take_longer_than_the_poll_interval() {
             sleep(Duration::from_millis(2500)).await;
         }
     });
-    site.story.wait_for(records);
-    assert_eq!((revoked(&site.story.steps()), site.story.repeats()), (0, 0));
+    site.events.wait_for(records);
+    assert_eq!((revoked(&site.events.steps()), site.events.repeats()), (0, 0));
     member.leave();
     assert_eq!(site.committed_total(2), records);
     site.assert_sound(Some(0));
@@ -82,7 +82,7 @@ fn a_hook_that_blocks_past_the_poll_interval_costs_partitions_and_not_the_member
         }
     });
     let first = site.run(builder, |_| sleep(QUICK));
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     let second = site.join("m2", QUICK);
     second.wait_for_partitions(2);
     records += site.fill(20, 10);
@@ -94,7 +94,7 @@ fn a_hook_that_blocks_past_the_poll_interval_costs_partitions_and_not_the_member
 }
 
 /// Goal: a member that was given up in the middle of a rebalance has lost everything, also what it was not asked
-/// to give up, and what comes back to it is claimed anew. Method: it gives no answer until the other member has
+/// to give up, and what comes back to it is claimed again. Method: it gives no answer until the other member has
 /// claimed all partitions.
 #[test]
 fn a_member_that_was_given_up_during_a_handoff_goes_on_with_nothing_that_others_have_claimed() {
@@ -111,18 +111,18 @@ fn a_member_that_was_given_up_during_a_handoff_goes_on_with_nothing_that_others_
         let claims: Vec<_> = steps.iter().filter_map(number).collect();
         (0..4).all(|of| claims.iter().filter(|claimed| **claimed == of).count() == 2)
     };
-    let (door, asked) = (Door::default(), AtomicBool::new(false));
-    let inside = door.clone();
+    let (gate, asked) = (Gate::default(), AtomicBool::new(false));
+    let inside = gate.clone();
     let builder = site.builder("m1").on_revoked(move |_| {
         if !asked.swap(true, Ordering::SeqCst) {
             inside.pass();
         }
     });
     let first = site.run(builder, |_| sleep(QUICK));
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     let second = site.join("m2", QUICK);
-    site.story.wait("claim of everything", claimed_by_both);
-    door.open();
+    site.events.wait("claim of everything", claimed_by_both);
+    gate.open();
     records += site.fill(20, 50);
     site.wait_for_commits(4, records);
     first.wait_for_partitions(2);
@@ -131,11 +131,11 @@ fn a_member_that_was_given_up_during_a_handoff_goes_on_with_nothing_that_others_
     site.assert_sound(None);
 }
 
-/// A door that turns wait at, blocked inside their poll.
+/// Blocks turns inside their poll until it is opened.
 #[derive(Clone, Default)]
-struct Door(Arc<(Mutex<bool>, Condvar)>);
+struct Gate(Arc<(Mutex<bool>, Condvar)>);
 
-impl Door {
+impl Gate {
     fn pass(&self) {
         let open = self.0.0.lock().unwrap();
         drop(self.0.1.wait_timeout_while(open, PATIENCE, |open| !*open).unwrap());
@@ -152,29 +152,29 @@ fn a_partition_that_comes_straight_back_waits_for_the_old_turn_of_each_group() {
     let cluster = Cluster::new(1);
     let site = Site::mocked(&cluster, "back", 1).set("session.timeout.ms", 1500);
     site.fill(10, 3);
-    let (door, story) = (Door::default(), site.story.clone());
+    let (gate, events) = (Gate::default(), site.events.clone());
     // The first turn of one group cannot be dropped: it blocks its thread.
-    let (inside, blocked) = (door.clone(), AtomicBool::new(false));
+    let (inside, blocked) = (gate.clone(), AtomicBool::new(false));
     let handler = move |turn: &Turn| {
         let place = (turn.partition(), turn.offset());
-        story.tell(Step::Begun(place));
+        events.tell(Step::Begun(place));
         if turn.payload() == b"0" && !blocked.swap(true, Ordering::SeqCst) {
             inside.pass();
         }
-        story.tell(Step::Done(place));
+        events.tell(Step::Done(place));
         Ok::<_, Error>(())
     };
     let consumer = site.builder("m1").build().unwrap();
     let member = Member::start(consumer, |consumer| {
         block_on(consumer.run_blocking(4, move |turn| handler(&turn)))
     });
-    site.story.wait_for(27);
+    site.events.wait_for(27);
     cluster.faults().request_errors(Api::Heartbeat, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID]);
     let assigned = |steps: &[Step]| steps.iter().filter(|s| matches!(s, Step::Assigned(_))).count();
-    site.story.wait("return", |steps| assigned(steps) == 2);
+    site.events.wait("return", |steps| assigned(steps) == 2);
     site.fill(10, 1);
     // The others go on; of this group nothing begins.
-    site.story.wait_for(27 + 9);
+    site.events.wait_for(27 + 9);
     let begun = |steps: &[Step]| {
         let mut begun: HashMap<_, u32> = HashMap::new();
         for step in steps {
@@ -184,11 +184,11 @@ fn a_partition_that_comes_straight_back_waits_for_the_old_turn_of_each_group() {
         }
         begun
     };
-    assert_eq!(begun(&site.story.steps()).get(&0), Some(&1), "a second turn beside the first");
-    door.open();
+    assert_eq!(begun(&site.events.steps()).get(&0), Some(&1), "a second turn beside the first");
+    gate.open();
     site.wait_for_commits(1, 40);
     assert_eq!(
-        begun(&site.story.steps()).get(&0),
+        begun(&site.events.steps()).get(&0),
         Some(&2),
         "what a zombie has done counts as nothing"
     );
@@ -197,7 +197,7 @@ fn a_partition_that_comes_straight_back_waits_for_the_old_turn_of_each_group() {
 }
 
 /// Method: the cluster forgets a member that drains. It is one inside librdkafka, which now and then never
-/// answers who joins, and has the whole group begin anew: then so does the test.
+/// answers who joins, and has the whole group rebalance: then so does the test.
 #[test]
 fn what_is_lost_in_the_middle_of_a_drain_is_let_go_at_once() {
     assert!((0..20).any(|_| forget_in_the_middle_of_a_drain()), "nobody has joined");
@@ -217,7 +217,7 @@ fn forget_in_the_middle_of_a_drain() -> bool {
             n => sleep(Duration::from_millis(100 * n)).await,
         }
     });
-    site.story.wait_for(4);
+    site.events.wait_for(4);
     // A member that joins gets nothing before the first has let go. By its own settings it is told so soon.
     let (joined, waits) = channel();
     let log = site.options().set("max.poll.interval.ms", "1500").connect_blocking().unwrap();
@@ -229,7 +229,7 @@ fn forget_in_the_middle_of_a_drain() -> bool {
     let second = site.run(builder, |_| sleep(QUICK));
     let end = |members: [Member; 2]| members.map(|member| member.handle.request_shutdown());
     while waits.recv_timeout(Duration::from_millis(5)).is_err() {
-        if revoked(&site.story.steps()) > 0 {
+        if revoked(&site.events.steps()) > 0 {
             end([first, second]);
             return false;
         }
@@ -238,7 +238,7 @@ fn forget_in_the_middle_of_a_drain() -> bool {
     cluster
         .faults()
         .request_errors(Api::OffsetCommit, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID]);
-    site.story.wait("end of the drain", |steps| revoked(steps) > 0);
+    site.events.wait("end of the drain", |steps| revoked(steps) > 0);
     assert!(begun.elapsed() < Duration::from_secs(10), "the drain was waited for");
     end([first, second]);
     true
@@ -256,15 +256,15 @@ fn commits_every_millisecond_survive_members_that_come_and_go() {
     };
     let first = commit_often("m0");
     for round in 1..5 {
-        site.story.wait_for(records * round / 6);
+        site.events.wait_for(records * round / 6);
         let guest = commit_often(&format!("m{round}"));
         guest.wait_for_partitions(1);
         guest.leave();
     }
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     first.leave();
     assert_eq!(site.committed_total(8), records);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -277,14 +277,14 @@ fn of_two_members_with_one_instance_id_the_older_ends_and_says_why() {
     first.wait_for_partitions(4);
     // It is busy when that happens, and could go on trying to commit for as long as it may drain.
     let busy = site.fill(40, 10);
-    site.story.wait_for(1);
+    site.events.wait_for(1);
     let (second, begun) = (site.join("m2", QUICK), Instant::now());
     let error = first.end().unwrap_err();
     assert!(begun.elapsed() < Duration::from_secs(15), "nobody takes its commits");
     assert_eq!(error.kind(), ErrorKind::Fenced, "{error:?}");
     assert!(format!("{error:?}").contains("group.instance.id"), "{error:?}");
     let records = busy + site.fill(10, 10);
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     second.leave();
     // A member of that name that returns within the session gets the same partitions, at once.
     let begun = Instant::now();
@@ -335,15 +335,15 @@ fn a_member_that_leaves_while_it_joins_keeps_no_partition() {
     let first = site.join("m1", QUICK);
     first.wait_for_partitions(4);
     for guest in ["m2", "m3"] {
-        let before = revoked(&site.story.steps());
+        let before = revoked(&site.events.steps());
         let second = site.join(guest, QUICK);
-        site.story.wait("revocation", |steps| revoked(steps) > before);
+        site.events.wait("revocation", |steps| revoked(steps) > before);
         let begun = Instant::now();
         second.leave();
         first.wait_for_partitions(4);
         assert!(begun.elapsed() < Duration::from_secs(20), "took {:?}", begun.elapsed());
     }
-    site.story.wait_for(site.fill(40, 5));
+    site.events.wait_for(site.fill(40, 5));
     first.leave();
     site.assert_sound(Some(0));
 }
@@ -384,8 +384,8 @@ fn a_plain_consumer_of_the_same_group_gets_its_share_and_its_commits_count() {
     member.wait("handoff", |handle| handle.partitions().len() == 2);
     let records = site.fill(100, 4);
     let mut theirs = 0;
-    while theirs + site.story.done().len() < records {
-        assert!(Instant::now() < deadline, "{theirs} there, {} here", site.story.done().len());
+    while theirs + site.events.done().len() < records {
+        assert!(Instant::now() < deadline, "{theirs} there, {} here", site.events.done().len());
         if let Some(message) = guest.poll(Duration::from_millis(10)) {
             guest.commit_message(&message.unwrap(), CommitMode::Async).unwrap();
             theirs += 1;
@@ -396,10 +396,10 @@ fn a_plain_consumer_of_the_same_group_gets_its_share_and_its_commits_count() {
     drop(guest);
     member.wait_for_partitions(4);
     let more = site.fill(100, 1);
-    site.story.wait_for(records - theirs + more);
+    site.events.wait_for(records - theirs + more);
     member.leave();
     assert_eq!(site.committed_total(4), records + more);
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
 
     // One that shares in another way is refused by the group, and says what to do.
     let guest = plain(&site, &brokers, None);

@@ -58,15 +58,15 @@ fn members_that_come_and_go_by_plan_neither_overlap_nor_lose_nor_repeat() {
         let records = site.fill(100, 40);
         let first = site.join("m1", Duration::from_millis(20));
         first.wait_for_partitions(8);
-        site.story.wait_for(200);
+        site.events.wait_for(200);
         let second = site.join("m2", Duration::from_millis(20));
         second.wait_for_partitions(4);
-        site.story.wait_for(records / 2);
+        site.events.wait_for(records / 2);
         first.leave();
         second.wait_for_partitions(8);
-        site.story.wait_for(records);
+        site.events.wait_for(records);
         second.leave();
-        assert_eq!(site.story.repeats(), 0, "{protocol:?}");
+        assert_eq!(site.events.repeats(), 0, "{protocol:?}");
         let report = site.judge(Some(0));
         assert!(report.is_sound(), "{protocol:?}: {report}");
     }
@@ -82,14 +82,14 @@ fn a_member_can_leave_while_its_partitions_move() {
         let site = Site::new(&brokers, "moving", 4).protocol(protocol);
         let records = site.fill(100, 4);
         let first = site.join("m1", Duration::from_millis(100));
-        site.story.wait_for(1);
+        site.events.wait_for(1);
         // Both are somewhere in the handoff when they are asked to leave.
         let second = site.join("m2", QUICK);
-        site.story.wait("handoff", |steps| steps.iter().any(|s| matches!(s, Step::Revoked(_))));
+        site.events.wait("handoff", |steps| steps.iter().any(|s| matches!(s, Step::Revoked(_))));
         second.handle.request_shutdown();
         first.leave();
         second.leave();
-        let done = site.story.done().len();
+        let done = site.events.done().len();
         let left = site.finish("m3");
         assert_eq!(left, (records - done) as u64, "what was finished is committed: {protocol:?}");
         let report = site.judge(Some(0));
@@ -116,7 +116,7 @@ fn a_member_for_which_no_partition_is_left_is_warned_and_takes_over_when_another
     assert_eq!(warned.recv_timeout(PATIENCE), Ok(Warning::NothingAssigned));
     first.leave();
     second.wait_for_partitions(1);
-    site.story.wait_for(site.fill(1, 1));
+    site.events.wait_for(site.fill(1, 1));
     second.leave();
 }
 

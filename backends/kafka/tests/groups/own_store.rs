@@ -75,28 +75,28 @@ fn what_is_finished_is_committed_to_a_store_of_the_user_before_a_partition_is_le
     let join = |name| {
         // Nothing is committed but what the handoff commits.
         let builder = site.builder(name).commit_every(PATIENCE).store(database.clone());
-        let story = site.story.clone();
+        let events = site.events.clone();
         Member::start(builder.build().unwrap(), move |consumer| {
             AT_HOME.set(true);
             block_on(consumer.run(move |turn: Turn| {
-                let (story, place) = (story.clone(), (turn.partition(), turn.offset()));
+                let (events, place) = (events.clone(), (turn.partition(), turn.offset()));
                 async move {
                     sleep(Duration::from_millis(2)).await;
-                    story.tell(Step::Done(place));
+                    events.tell(Step::Done(place));
                     Ok::<_, Error>(())
                 }
             }))
         })
     };
     let first = join("m1");
-    site.story.wait_for(records);
+    site.events.wait_for(records);
     let second = join("m2");
     second.wait_for_partitions(1);
     let more = site.fill(40, 1);
-    site.story.wait_for(records + more);
+    site.events.wait_for(records + more);
     first.leave();
     second.leave();
-    assert_eq!(site.story.repeats(), 0);
+    assert_eq!(site.events.repeats(), 0);
     site.assert_sound(Some(0));
 }
 
@@ -117,7 +117,7 @@ fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
     fill(10);
     let kept = site.log();
     assert_eq!(run(&kept).unwrap().records_done, 10);
-    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    Admin::new(&brokers).recreate(&brokers, &site.topic, 1);
     fill(30);
     let error = run(&kept).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound, "{error:?}");

@@ -178,7 +178,7 @@ fn a_recreated_topic_is_read_whole_although_its_key_was_parked() {
     let policy = Policy::park(topics.log("parked"));
     let member = topics.run(topics.builder(topics.options()).on_exhausted(policy));
     member.wait("parked records", |handle| handle.counts().records_parked == 2);
-    topics.admin.make_anew(&broker(), &topics.name("a"), 1);
+    topics.admin.recreate(&broker(), &topics.name("a"), 1);
     topics.send("a", &["3", "4", "5", "6", "fails", "7"]);
     topics.expect(&member, "a", &["1", "3", "4", "5", "6"]);
     topics.expect_removed(&member, &["a"]);
@@ -243,7 +243,7 @@ fn an_isolated_key_of_an_added_topic_catches_up_and_never_reads_from_its_success
     topics.expect(&member, "a", &old);
     member.wait("rejoin", |handle| block_on(handle.status()).groups.isolated == 0);
     isolate();
-    topics.admin.make_anew(&broker(), &topics.name("a"), 1);
+    topics.admin.recreate(&broker(), &topics.name("a"), 1);
     let new = new.repeat(3);
     topics.send("a", &new);
     member.handle.resume_group("key");

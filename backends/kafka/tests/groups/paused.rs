@@ -22,7 +22,7 @@ fn a_paused_member_outlasts_its_poll_interval_and_then_hands_over() {
     let paused = Member::start(consumer, |it| block_on(it.run(async |_| Ok::<_, Failure>(()))));
     paused.wait("records", |handle| handle.load().held.records == total as u64);
     block_on(sleep(Duration::from_secs(8)));
-    assert!(site.story.steps().iter().all(|step| matches!(step, Step::Assigned(_))));
+    assert!(site.events.steps().iter().all(|step| matches!(step, Step::Assigned(_))));
 
     let other = site.join("other", Duration::ZERO);
     other.wait("a partition's records", |handle| handle.counts().records_done > 0);

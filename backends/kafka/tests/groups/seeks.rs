@@ -12,7 +12,7 @@ use crate::support::{Member, Site, Step, sleep, supported};
 
 fn wait_for_turns(site: &Site, turns: usize) {
     let count = |steps: &[Step]| steps.iter().filter(|it| matches!(it, Step::Done(_))).count();
-    site.story.wait("replay", |steps| count(steps) >= turns);
+    site.events.wait("replay", |steps| count(steps) >= turns);
 }
 
 fn reasons(report: &SeekReport) -> Vec<Option<NotMoved>> {
@@ -53,7 +53,7 @@ fn each_member_moves_its_own_partitions_back_and_forward() {
         wait_for_turns(&site, 2 * records + later);
         members.into_iter().for_each(|it| _ = it.leave());
         assert_eq!(
-            (site.story.done().len(), site.story.repeats() as usize),
+            (site.events.done().len(), site.events.repeats() as usize),
             (records + later, records)
         );
     };
@@ -85,7 +85,7 @@ fn a_partition_is_moved_while_another_is_handed_over_and_a_hung_record_is_skippe
     for partition in 0..2 {
         site.append(partition, [Record::new("slow", "")]);
     }
-    site.story.wait("two turns", |steps| {
+    site.events.wait("two turns", |steps| {
         steps.iter().filter(|it| matches!(it, Step::Begun(_))).count() == 2
     });
     let second = site.run(site.builder("m2"), work);
@@ -101,15 +101,18 @@ fn a_partition_is_moved_while_another_is_handed_over_and_a_hung_record_is_skippe
 
     site.append(kept as u32, ["hangs", "runs"].map(|payload| Record::new("a", payload)));
     let hung = Offset::new(1);
-    site.story.wait("the hung turn", |steps| {
+    site.events.wait("the hung turn", |steps| {
         steps.iter().any(|it| matches!(it, Step::Begun((_, at)) if *at == hung))
     });
     let skip = block_on(first.handle.skip(Partition::new(kept as u32), hung).execute()).unwrap();
     assert!(skip.is_complete(), "{skip:?}");
-    site.story.wait_for(2);
+    site.events.wait_for(2);
     first.leave();
     second.leave();
-    assert_eq!((site.story.done().len(), site.story.repeats(), site.committed_total(2)), (2, 0, 4));
+    assert_eq!(
+        (site.events.done().len(), site.events.repeats(), site.committed_total(2)),
+        (2, 0, 4)
+    );
 }
 
 #[test]

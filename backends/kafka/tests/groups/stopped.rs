@@ -36,7 +36,7 @@ fn a_process_that_was_stopped_starts_nothing_that_was_taken_away() {
     // Everything that was not committed is handled here.
     let member = site.join("here", Duration::ZERO);
     site.wait_for_commits(2, groups);
-    let before = site.story.done().len();
+    let before = site.events.done().len();
     assert!(before >= groups - 100, "the other process had {} records", groups - before);
 
     child.signal(Signal::CONT);

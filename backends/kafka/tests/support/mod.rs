@@ -28,7 +28,7 @@ pub(crate) use brokers::Brokers;
 pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
 pub(crate) use proxy::proxy;
-pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, progress_in, sleep};
+pub(crate) use site::{Events, Member, PATIENCE, Place, Site, Step, progress_in, sleep};
 
 /// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.
 #[track_caller]
@@ -121,7 +121,7 @@ impl Admin {
     }
 
     /// Deletes it, and makes another one of that name once it is gone.
-    pub(crate) fn make_anew(&self, brokers: &str, topic: &str, partitions: i32) {
+    pub(crate) fn recreate(&self, brokers: &str, topic: &str, partitions: i32) {
         block_on(self.delete(topic));
         while KafkaLog::connect(brokers, topic).connect_blocking().is_ok() {}
         block_on(self.create(topic, partitions, &[]));

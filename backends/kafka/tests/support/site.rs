@@ -49,11 +49,11 @@ pub(crate) enum Step {
     Revoked(PartitionId),
 }
 
-/// What was seen so far. Clones are the same story.
+/// The steps that were recorded so far. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Story(Arc<(Mutex<Vec<Step>>, Condvar)>);
+pub(crate) struct Events(Arc<(Mutex<Vec<Step>>, Condvar)>);
 
-impl Story {
+impl Events {
     pub(crate) fn tell(&self, step: Step) {
         self.0.0.lock().unwrap().push(step);
         self.0.1.notify_all();
@@ -113,7 +113,7 @@ pub(crate) struct Site {
     protocol: Protocol,
     properties: Vec<(&'static str, String)>,
     pub(crate) recorder: Recorder,
-    pub(crate) story: Story,
+    pub(crate) events: Events,
 }
 
 impl Site {
@@ -141,7 +141,7 @@ impl Site {
             protocol: Protocol::default(),
             properties: Vec::new(),
             recorder: Recorder::in_memory(),
-            story: Story::default(),
+            events: Events::default(),
         }
         .set("session.timeout.ms", 6000)
         .set("heartbeat.interval.ms", 200)
@@ -209,9 +209,9 @@ impl Site {
         }
     }
 
-    /// A consumer whose assignments are part of the story.
+    /// A consumer whose assignments are recorded in `events`.
     pub(crate) fn builder(&self, member: &str) -> ConsumerBuilder {
-        let (assigned, revoked) = (self.story.clone(), self.story.clone());
+        let (assigned, revoked) = (self.events.clone(), self.events.clone());
         self.log()
             .subscribe(&*self.subscription)
             .absent_key(AbsentKey::Spread)
@@ -236,14 +236,14 @@ impl Site {
         builder: ConsumerBuilder,
         work: impl Fn(Turn) -> F + Send + Sync + 'static,
     ) -> Member {
-        let story = self.story.clone();
+        let events = self.events.clone();
         let handler = move |turn: Turn| {
-            let (story, place) = (story.clone(), (turn.partition(), turn.offset()));
-            story.tell(Step::Begun(place));
+            let (events, place) = (events.clone(), (turn.partition(), turn.offset()));
+            events.tell(Step::Begun(place));
             let work = work(turn);
             async move {
                 work.await;
-                story.tell(Step::Done(place));
+                events.tell(Step::Done(place));
                 Ok::<_, Error>(())
             }
         };

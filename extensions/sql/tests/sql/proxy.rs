@@ -1,7 +1,5 @@
 //! A loopback proxy for PostgreSQL that counts round trips, breaks connections at `COMMIT` and silences them.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
-
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 

@@ -1,6 +1,6 @@
 //! A new, empty database for each test.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
+#![allow(unreachable_pub, reason = "a module of a test binary")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Pool, Postgres, Sqlite};

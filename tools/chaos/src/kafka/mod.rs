@@ -41,7 +41,7 @@ use crate::history::CombinedHistory;
 use crate::interrupt::Interrupt;
 use crate::merge::{self, Seen};
 use crate::verdict::{Judged, Verdict};
-use crate::worker::order_back;
+use crate::worker::redrive_letters;
 
 /// What a run is to be.
 #[derive(Clone, Debug, clap::Args)]
@@ -159,7 +159,7 @@ impl<'a> Run<'a> {
             scope.spawn(|| operator.work());
             scope.spawn(|| {
                 let wait = |time| supervisor.over.wait(time);
-                if let Err(error) = order_back(&self.letters, supervisor.seed, wait) {
+                if let Err(error) = redrive_letters(&self.letters, supervisor.seed, wait) {
                     supervisor.fail(format!("an order: {error:?}"));
                 }
             });
@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Orders back what still waits of a subscription, and was not ordered. Whether anything waits.
+    /// Redrives what still waits of a subscription, and was not ordered. Whether anything waits.
     fn bring_back(&self, group: &str) -> Result<bool, BoxError> {
         let mut waiting = block_on(self.letters.list())?;
         waiting.retain(|waiting| &*waiting.origin.subscription == group);

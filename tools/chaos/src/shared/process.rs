@@ -17,7 +17,7 @@ use crate::clock;
 use crate::merge::member_name;
 use crate::sink::Client;
 use crate::worker::{
-    Ending, Handler, Kind, PolicyPlan, fail, get_ready, order_back, record, run, say,
+    Ending, Handler, Kind, PolicyPlan, fail, get_ready, record, redrive_letters, run, say,
 };
 
 /// The partition count of a new log.
@@ -141,7 +141,7 @@ fn consume(
     }
     thread::scope(|scope| {
         scope.spawn(|| {
-            if let Err(error) = order_back(&letters, args.seed, |time| ending.wait(time)) {
+            if let Err(error) = redrive_letters(&letters, args.seed, |time| ending.wait(time)) {
                 fail(format_args!("cannot redrive: {error:?}"));
             }
         });

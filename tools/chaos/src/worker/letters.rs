@@ -68,7 +68,7 @@ impl PolicyPlan {
 ///
 /// # Errors
 /// If an order fails, and the next one would too.
-pub(crate) fn order_back(
+pub(crate) fn redrive_letters(
     letters: &Letters,
     seed: u64,
     wait: impl Fn(Duration) -> bool,

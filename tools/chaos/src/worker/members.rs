@@ -97,8 +97,8 @@ pub(crate) fn keep(world: &Arc<World>, kind: Kind) {
     members.into_iter().chain(leaving).for_each(Running::join);
 }
 
-/// Handles everything there is, with two members of each subscription, and brings back what failed for
-/// good before: its handlers are fixed.
+/// Handles everything there is, with two members of each subscription, and redrives what failed
+/// permanently before: its handlers are fixed.
 pub(crate) fn drain(world: &Arc<World>) -> Result<(), BoxError> {
     let mut random = Rng::with_seed(world.life.seed);
     let letters = Letters::new(world.letters.clone());

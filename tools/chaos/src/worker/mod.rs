@@ -25,7 +25,7 @@ use procession_ordercheck::Recorder;
 
 pub(crate) use ending::{Ending, PLANNED, fail, get_ready, say};
 pub(crate) use handle::{Handler, Sink};
-pub(crate) use letters::{CASCADING, PolicyPlan, order_back};
+pub(crate) use letters::{CASCADING, PolicyPlan, redrive_letters};
 pub(crate) use members::{Kind, run};
 pub(crate) use plant::Plant;
 pub(crate) use produce::record;
@@ -112,7 +112,7 @@ pub(crate) fn live(life: Life) -> Result<(), BoxError> {
             scope.spawn(|| {
                 let letters = Letters::new(world.letters.clone());
                 let wait = |time| world.wait(time);
-                if let Err(error) = order_back(&letters, world.life.seed, wait) {
+                if let Err(error) = redrive_letters(&letters, world.life.seed, wait) {
                     fail(format_args!("an order: {error:?}"));
                 }
             });

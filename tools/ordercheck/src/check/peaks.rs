@@ -10,10 +10,10 @@ const KEPT: Bound = Bound { normal: 8, in_tests: 2 };
 
 /// By rank and partition.
 #[derive(Debug, Default)]
-pub(super) struct Peaks(Vec<Tower>);
+pub(super) struct Peaks(Vec<PartitionPeaks>);
 
 #[derive(Debug)]
-struct Tower {
+struct PartitionPeaks {
     rank: i64,
     partition: i64,
     /// The line of the first.
@@ -42,34 +42,42 @@ impl Peaks {
         pos: Pos,
         mut forgotten: impl FnMut(i64) -> Option<(i64, u64)>,
     ) -> Option<(i64, u64)> {
-        let found = self.0.iter().filter_map(|tower| match tower.later(pos) {
+        let found = self.0.iter().filter_map(|peaks| match peaks.later(pos) {
             Later::None => None,
             Later::At(offset, line) => Some((offset, line)),
-            Later::Forgotten => forgotten(tower.rank),
+            Later::Forgotten => forgotten(peaks.rank),
         });
         found.min_by_key(|(_, line)| *line)
     }
 
     /// The record's first effect was applied.
     pub(super) fn apply(&mut self, pos: Pos, line: u64) {
-        let same = |tower: &&mut Tower| (tower.rank, tower.partition) == (pos.rank, pos.partition);
-        let Some(tower) = self.0.iter_mut().find(same) else {
+        let same = |peaks: &&mut PartitionPeaks| {
+            (peaks.rank, peaks.partition) == (pos.rank, pos.partition)
+        };
+        let Some(peaks) = self.0.iter_mut().find(same) else {
             let (rank, partition, first) = (pos.rank, pos.partition, (pos.offset, line));
             self.0.reserve_exact(1);
-            self.0.push(Tower { rank, partition, first, kept: [first].into(), cut: false });
+            self.0.push(PartitionPeaks {
+                rank,
+                partition,
+                first,
+                kept: [first].into(),
+                cut: false,
+            });
             return;
         };
-        if tower.kept.back().is_none_or(|(offset, _)| *offset < pos.offset) {
-            if tower.kept.len() == KEPT.get() {
-                tower.kept.pop_front();
-                tower.cut = true;
+        if peaks.kept.back().is_none_or(|(offset, _)| *offset < pos.offset) {
+            if peaks.kept.len() == KEPT.get() {
+                peaks.kept.pop_front();
+                peaks.cut = true;
             }
-            tower.kept.push_back((pos.offset, line));
+            peaks.kept.push_back((pos.offset, line));
         }
     }
 }
 
-impl Tower {
+impl PartitionPeaks {
     fn later(&self, pos: Pos) -> Later {
         if self.partition != pos.partition {
             let (offset, line) = self.first;

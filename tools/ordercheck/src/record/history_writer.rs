@@ -1,4 +1,4 @@
-//! The pen: where lines go, and the ticket of the next one. Thinks nothing.
+//! Buffers and writes the lines of a history, and gives each its ticket.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use crate::isolated::Isolated;
 /// Lines held back before they are written, in bytes.
 const BUFFER_BYTES: usize = 1 << 16;
 
-pub(super) struct Pen {
+pub(super) struct HistoryWriter {
     to: Option<Box<dyn Write + Send>>,
     lines: Vec<u8>,
     pub(super) unbuffered: bool,
@@ -21,7 +21,7 @@ pub(super) struct Pen {
     failed: Option<(io::ErrorKind, String)>,
 }
 
-impl Pen {
+impl HistoryWriter {
     /// Without a place to write to, the lines stay in memory.
     pub(super) fn new(to: Option<Box<dyn Write + Send>>, ticket: i64) -> Self {
         Self { to, lines: Vec::new(), unbuffered: false, ticket, clock: None, failed: None }
@@ -87,14 +87,14 @@ impl Pen {
     }
 }
 
-impl Drop for Pen {
+impl Drop for HistoryWriter {
     fn drop(&mut self) {
         drop(self.flush());
     }
 }
 
-impl fmt::Debug for Pen {
+impl fmt::Debug for HistoryWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pen").field("ticket", &self.ticket).finish_non_exhaustive()
+        f.debug_struct("HistoryWriter").field("ticket", &self.ticket).finish_non_exhaustive()
     }
 }

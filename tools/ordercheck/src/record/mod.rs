@@ -1,11 +1,11 @@
 //! Recording a run: events in, lines of a history out, under one ticket counter.
 
+mod history_writer;
 mod known;
 mod line;
 mod member;
 #[cfg(feature = "observer")]
 mod observe;
-mod pen;
 mod resume;
 mod sends;
 
@@ -14,9 +14,9 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use self::history_writer::HistoryWriter;
 use self::known::Known;
 pub use self::member::Member;
-use self::pen::Pen;
 use self::sends::Sends;
 use crate::event::{Event, Group};
 use crate::isolated::Isolated;
@@ -68,7 +68,7 @@ struct Shared {
 /// What the lock guards.
 #[derive(Debug)]
 struct State {
-    pen: Pen,
+    history: HistoryWriter,
     known: Known,
     /// Logs in the order in which they came into sight.
     #[cfg(feature = "observer")]
@@ -86,7 +86,7 @@ impl State {
         isolated: Option<&Isolated>,
         asked: Option<i64>,
     ) -> i64 {
-        let ticket = self.pen.write(event, isolated, asked);
+        let ticket = self.history.write(event, isolated, asked);
         self.known.note(ticket, event);
         ticket
     }
@@ -127,24 +127,24 @@ impl Recorder {
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         let resumed = resume::resume(&mut file)?;
         let first = if resumed.ticket.is_some() { resumed.known.next_life() } else { 0 };
-        let pen = Pen::new(Some(Box::new(file)), resumed.ticket.unwrap_or(0));
-        Ok(Self::new(pen, resumed.known, first))
+        let history = HistoryWriter::new(Some(Box::new(file)), resumed.ticket.unwrap_or(0));
+        Ok(Self::new(history, resumed.known, first))
     }
 
     /// Starts a history that is written to `writer`.
     pub fn to(writer: impl Write + Send + 'static) -> Self {
-        Self::fresh(Pen::new(Some(Box::new(writer)), 0))
+        Self::fresh(HistoryWriter::new(Some(Box::new(writer)), 0))
     }
 
     /// Starts a history that stays in memory; see [`lines`](Self::lines).
     pub fn in_memory() -> Self {
-        Self::fresh(Pen::new(None, 0))
+        Self::fresh(HistoryWriter::new(None, 0))
     }
 
     /// Writes each line with one call, so that a killed process loses nothing it has recorded.
     #[must_use]
     pub fn unbuffered(self) -> Self {
-        self.state().pen.unbuffered = true;
+        self.state().history.unbuffered = true;
         self
     }
 
@@ -156,7 +156,7 @@ impl Recorder {
     /// therefore get the field `asked`: the ticket before the request to the store.
     #[must_use]
     pub fn by_clock(self, now: fn() -> i64) -> Self {
-        self.state().pen.clock = Some(now);
+        self.state().history.clock = Some(now);
         self
     }
 
@@ -183,7 +183,7 @@ impl Recorder {
     /// The last ticket issued. Take it before sending a claim or a commit to a store; see
     /// [`Member::own`].
     pub fn ticket(&self) -> i64 {
-        self.state().pen.now()
+        self.state().history.now()
     }
 
     /// Writes `finish`: the run is over, and every record should be terminal.
@@ -201,7 +201,7 @@ impl Recorder {
 
     /// The lines so far, if the history is [in memory](Self::in_memory). Otherwise empty.
     pub fn lines(&self) -> String {
-        String::from_utf8_lossy(self.state().pen.lines()).into_owned()
+        String::from_utf8_lossy(self.state().history.lines()).into_owned()
     }
 
     /// Writes the buffered lines, without syncing.
@@ -209,16 +209,16 @@ impl Recorder {
     /// # Errors
     /// The first write error, on every call after it occurred.
     pub fn flush(&self) -> io::Result<()> {
-        self.state().pen.flush()
+        self.state().history.flush()
     }
 
-    fn fresh(pen: Pen) -> Self {
-        Self::new(pen, Known::default(), 0)
+    fn fresh(history: HistoryWriter) -> Self {
+        Self::new(history, Known::default(), 0)
     }
 
-    fn new(pen: Pen, known: Known, first: u64) -> Self {
+    fn new(history: HistoryWriter, known: Known, first: u64) -> Self {
         let state = State {
-            pen,
+            history,
             known,
             #[cfg(feature = "observer")]
             logs: Vec::new(),

@@ -18,7 +18,7 @@ use crate::{Checker, Options, Report};
 
 #[test]
 fn both_readings_agree_on_random_histories() {
-    compare(0..30_000, |rng| support::lines(&short::Dice(rng.fork()).history().join("\n")));
+    compare(0..30_000, |rng| support::lines(&short::Generator(rng.fork()).history().join("\n")));
 }
 
 #[test]

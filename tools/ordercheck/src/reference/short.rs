@@ -2,9 +2,9 @@
 
 use fastrand::Rng;
 
-pub(super) struct Dice(pub(super) Rng);
+pub(super) struct Generator(pub(super) Rng);
 
-impl Dice {
+impl Generator {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0.u64(..sides)
     }

@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use procession::{Error, ErrorKind};
 use rusqlite::Connection;
 
-use super::errors::Trouble;
+use super::errors::JobError;
 
 /// The maximum queued jobs; more are refused with [`Unavailable`](ErrorKind::Unavailable). A
 /// consumer queues one commit, its claims and its turns (256 by default).
@@ -24,7 +24,7 @@ type Job = Box<dyn FnOnce(&mut Connection) + Send>;
 /// would stall every turn on the thread, and could deadlock: a commit would wait for the lock of a
 /// handler that needs the same thread to finish.
 #[derive(Clone)]
-pub(crate) struct Desk(Arc<Inner>);
+pub(crate) struct DbThread(Arc<Inner>);
 
 struct Inner {
     path: PathBuf,
@@ -32,7 +32,7 @@ struct Inner {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Desk {
+impl DbThread {
     /// Opens the database on a new thread.
     ///
     /// # Errors
@@ -59,10 +59,10 @@ impl Desk {
                 .with_hint(format!("cannot start a thread: {cause}"))
                 .caused_by(cause)
         })?;
-        let desk =
+        let db =
             Self(Arc::new(Inner { path: path.into(), jobs: Some(jobs), thread: Some(thread) }));
-        wait.await.map_err(|_| desk.gone("open a database"))??;
-        Ok(desk)
+        wait.await.map_err(|_| db.gone("open a database"))??;
+        Ok(db)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -80,7 +80,7 @@ impl Desk {
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         operation: String,
-        job: impl FnOnce(&mut Connection) -> Result<T, Trouble> + Send + 'static,
+        job: impl FnOnce(&mut Connection) -> Result<T, JobError> + Send + 'static,
     ) -> Result<T, Error> {
         let (answer, wait) = oneshot::channel();
         // The caller may have stopped waiting.
@@ -98,7 +98,7 @@ impl Desk {
             }
         }
         match wait.await {
-            Ok(result) => result.map_err(|trouble| trouble.during(operation, self.path())),
+            Ok(result) => result.map_err(|error| error.during(operation, self.path())),
             Err(_) => Err(self.gone(&operation)),
         }
     }

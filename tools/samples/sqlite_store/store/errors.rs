@@ -6,26 +6,26 @@ use std::path::Path;
 use procession::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
-/// What can go wrong inside a job: SQLite refuses, or we do.
+/// The error of a job, from SQLite or from the store.
 #[derive(Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum JobError {
     Sql(rusqlite::Error),
     Said(Error),
 }
 
-impl From<rusqlite::Error> for Trouble {
+impl From<rusqlite::Error> for JobError {
     fn from(error: rusqlite::Error) -> Self {
         Self::Sql(error)
     }
 }
 
-impl From<Error> for Trouble {
+impl From<Error> for JobError {
     fn from(error: Error) -> Self {
         Self::Said(error)
     }
 }
 
-impl Trouble {
+impl JobError {
     /// Says what was attempted, and on which file.
     pub(crate) fn during(self, operation: impl Into<Cow<'static, str>>, path: &Path) -> Error {
         match self {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use procession::{Error, ErrorKind, Key, LogUuid, Offset, Stored, Turn};
 use rusqlite::Transaction;
 
-use super::errors::Trouble;
+use super::errors::JobError;
 use super::tables;
 
 /// Marks the records of one subscription. Made by [`SqliteStore::subscribe`](super::SqliteStore).
@@ -59,10 +59,10 @@ impl Marks {
     ) -> Result<Vec<&'t Stored>, Error> {
         let partition = turn.partition();
         let operation = || format!("mark records of \"{}\"", self.subscription);
-        let at = |trouble: Trouble| {
-            let error = match (trouble, tx.path()) {
-                (trouble, Some(path)) => trouble.during(operation(), path.as_ref()),
-                (trouble, None) => trouble.during(operation(), "(in memory)".as_ref()),
+        let at = |error: JobError| {
+            let error = match (error, tx.path()) {
+                (error, Some(path)) => error.during(operation(), path.as_ref()),
+                (error, None) => error.during(operation(), "(in memory)".as_ref()),
             };
             error.in_partition(partition).at_offset(turn.offset())
         };
@@ -83,7 +83,7 @@ impl Marks {
         tx: &Transaction<'_>,
         key: &Key,
         turn: &'t Turn,
-    ) -> Result<Vec<&'t Stored>, Trouble> {
+    ) -> Result<Vec<&'t Stored>, JobError> {
         let (operation, epoch) = (format!("mark records of {key}"), turn.epoch());
         let entry = tables::find(tx, key)?;
         let Some((entry, progress)) = entry.and_then(|mut entry| {
@@ -100,7 +100,7 @@ impl Marks {
         if epoch > entry.epoch {
             return Err(tables::unclaimed(operation, epoch).into());
         }
-        let is_new = |offset: Offset| -> Result<bool, Trouble> {
+        let is_new = |offset: Offset| -> Result<bool, JobError> {
             if turn.is_redriven() {
                 return tables::put_redriven(tx, entry.id, offset);
             }

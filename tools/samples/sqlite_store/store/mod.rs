@@ -8,7 +8,7 @@
 //!  claim  ──> BEGIN IMMEDIATE; epoch + 1; progress := progress + marks; COMMIT     connection
 //! ```
 
-mod desk;
+mod db_thread;
 mod errors;
 mod fold;
 mod marks;
@@ -25,8 +25,8 @@ use procession::{
 };
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-pub(crate) use desk::Desk;
-pub(crate) use errors::Trouble;
+pub(crate) use db_thread::DbThread;
+pub(crate) use errors::JobError;
 pub(crate) use marks::Marks;
 
 /// The default busy timeout. A statement that exceeds it fails with
@@ -53,7 +53,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// file systems are not supported.
 #[derive(Clone)]
 pub(crate) struct SqliteStore {
-    desk: Desk,
+    db: DbThread,
     lock_wait_max: Duration,
 }
 
@@ -89,9 +89,9 @@ impl SqliteStore {
                 tables::create(&mut connection)?;
                 Ok(connection)
             };
-            opened().map_err(|trouble: Trouble| trouble.during("open an offset store", path))
+            opened().map_err(|error: JobError| error.during("open an offset store", path))
         };
-        Ok(Self { desk: Desk::start(path.as_ref(), open).await?, lock_wait_max })
+        Ok(Self { db: DbThread::start(path.as_ref(), open).await?, lock_wait_max })
     }
 
     /// A consumer of these logs with its progress here, and what its handler needs to mark records.
@@ -122,20 +122,20 @@ impl SqliteStore {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) async fn connect(&self) -> Result<Desk, Error> {
+    pub(crate) async fn connect(&self) -> Result<DbThread, Error> {
         let lock_wait_max = self.lock_wait_max;
         let open = move |path: &Path| {
             let opened = open_plain(path, lock_wait_max);
-            opened.map_err(|trouble| trouble.during("connect to the database", path))
+            opened.map_err(|error| error.during("connect to the database", path))
         };
-        Desk::start(self.desk.path(), open).await
+        DbThread::start(self.db.path(), open).await
     }
 
     /// One transaction on the store's connection.
     async fn write<T: Send + 'static>(
         &self,
         operation: String,
-        job: impl FnOnce(&Transaction<'_>) -> Result<T, Trouble> + Send + 'static,
+        job: impl FnOnce(&Transaction<'_>) -> Result<T, JobError> + Send + 'static,
     ) -> Result<T, Error> {
         let transaction = move |connection: &mut Connection| {
             // IMMEDIATE: takes the lock before it reads, so that it can wait for it. A transaction
@@ -145,7 +145,7 @@ impl SqliteStore {
             tx.commit()?;
             Ok(answer)
         };
-        self.desk.call(operation, transaction).await
+        self.db.call(operation, transaction).await
     }
 }
 
@@ -214,7 +214,7 @@ impl Fence for SqliteStore {
     }
 }
 
-fn open_plain(path: &Path, lock_wait_max: Duration) -> Result<Connection, Trouble> {
+fn open_plain(path: &Path, lock_wait_max: Duration) -> Result<Connection, JobError> {
     let connection = Connection::open(path)?;
     connection.busy_timeout(lock_wait_max)?;
     connection.pragma_update(None, "synchronous", "FULL")?;
@@ -223,7 +223,7 @@ fn open_plain(path: &Path, lock_wait_max: Duration) -> Result<Connection, Troubl
 
 /// SQLite opens for reading what it may not write, and says so at the first write: too late, for
 /// that is a claim or a commit.
-fn check_writable(connection: &Connection) -> Result<(), Trouble> {
+fn check_writable(connection: &Connection) -> Result<(), JobError> {
     if !connection.is_readonly(rusqlite::MAIN_DB)? {
         return Ok(());
     }
@@ -232,7 +232,7 @@ fn check_writable(connection: &Connection) -> Result<(), Trouble> {
         .into())
 }
 
-fn use_wal(connection: &Connection) -> Result<(), Trouble> {
+fn use_wal(connection: &Connection) -> Result<(), JobError> {
     let mode: String =
         connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
     if mode == "wal" {

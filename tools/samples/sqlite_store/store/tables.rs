@@ -16,7 +16,7 @@ use procession::{
 };
 use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior, params};
 
-use super::errors::Trouble;
+use super::errors::JobError;
 use super::fold::fold;
 
 const VERSION: i64 = 1;
@@ -47,7 +47,7 @@ const CREATE: &str = "
 ";
 
 /// Creates missing tables. Tables of a newer version are not changed.
-pub(crate) fn create(connection: &mut Connection) -> Result<(), Trouble> {
+pub(crate) fn create(connection: &mut Connection) -> Result<(), JobError> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(
         "CREATE TABLE IF NOT EXISTS procession_schema (version INTEGER NOT NULL) STRICT",
@@ -81,7 +81,7 @@ pub(crate) struct Entry {
     pub(crate) progress: Option<Progress>,
 }
 
-pub(crate) fn find(tx: &Transaction<'_>, key: &Key) -> Result<Option<Entry>, Trouble> {
+pub(crate) fn find(tx: &Transaction<'_>, key: &Key) -> Result<Option<Entry>, JobError> {
     let mut select = tx.prepare_cached(
         "SELECT id, epoch, progress FROM procession_epochs
          LEFT JOIN procession_progress ON key = id
@@ -107,7 +107,7 @@ pub(crate) fn claim(
     key: &Key,
     floor: Epoch,
     start: Option<Offset>,
-) -> Result<Option<(Epoch, Progress)>, Trouble> {
+) -> Result<Option<(Epoch, Progress)>, JobError> {
     let found = find(tx, key)?;
     let epoch = Epoch::for_claim(found.as_ref().map(|entry| entry.epoch), floor)?;
     let stored = found.and_then(|entry| entry.progress);
@@ -123,14 +123,14 @@ pub(crate) fn claim(
 pub(crate) fn commit(
     tx: &Transaction<'_>,
     batch: &[(Key, Epoch, Progress)],
-) -> Result<Vec<Committed>, Trouble> {
+) -> Result<Vec<Committed>, JobError> {
     let one = |(key, epoch, progress): &(Key, Epoch, Progress)| {
         commit_one(tx, &Commit { key, epoch: *epoch, progress })
     };
     batch.iter().map(one).collect()
 }
 
-fn commit_one(tx: &Transaction<'_>, commit: &Commit<'_>) -> Result<Committed, Trouble> {
+fn commit_one(tx: &Transaction<'_>, commit: &Commit<'_>) -> Result<Committed, JobError> {
     let Commit { key, epoch, progress } = *commit;
     match find(tx, key)? {
         Some(entry) if entry.progress.is_some() && epoch < entry.epoch => {
@@ -146,14 +146,14 @@ fn commit_one(tx: &Transaction<'_>, commit: &Commit<'_>) -> Result<Committed, Tr
 }
 
 /// The highest epoch that is known of the key, this one included.
-pub(crate) fn raise(tx: &Transaction<'_>, key: &Key, epoch: Epoch) -> Result<Epoch, Trouble> {
+pub(crate) fn raise(tx: &Transaction<'_>, key: &Key, epoch: Epoch) -> Result<Epoch, JobError> {
     let highest = find(tx, key)?.map_or(epoch, |entry| entry.epoch.max(epoch));
     put_epoch(tx, key, highest)?;
     Ok(highest)
 }
 
 /// Those of one subscription, or of all.
-pub(crate) fn list(tx: &Transaction<'_>, subscription: Option<&str>) -> Result<Vec<Key>, Trouble> {
+pub(crate) fn list(tx: &Transaction<'_>, subscription: Option<&str>) -> Result<Vec<Key>, JobError> {
     let mut select = tx.prepare_cached(
         "SELECT subscription, log, partition FROM procession_epochs
          JOIN procession_progress ON key = id WHERE ?1 IS NULL OR subscription = ?1",
@@ -175,7 +175,7 @@ pub(crate) fn list(tx: &Transaction<'_>, subscription: Option<&str>) -> Result<V
     Ok(keys)
 }
 
-pub(crate) fn forget(tx: &Transaction<'_>, key: &Key) -> Result<(), Trouble> {
+pub(crate) fn forget(tx: &Transaction<'_>, key: &Key) -> Result<(), JobError> {
     if let Some(Entry { id, .. }) = find(tx, key)? {
         tx.prepare_cached("DELETE FROM procession_progress WHERE key = ?1")?.execute([id])?;
         tx.prepare_cached("DELETE FROM procession_marks WHERE key = ?1")?.execute([id])?;
@@ -184,16 +184,20 @@ pub(crate) fn forget(tx: &Transaction<'_>, key: &Key) -> Result<(), Trouble> {
 }
 
 /// Whether the mark is new.
-pub(crate) fn put_mark(tx: &Transaction<'_>, id: i64, offset: Offset) -> Result<bool, Trouble> {
+pub(crate) fn put_mark(tx: &Transaction<'_>, id: i64, offset: Offset) -> Result<bool, JobError> {
     put(tx, "procession_marks", id, offset)
 }
 
 /// Progress already covers the record, so this row is permanent.
-pub(crate) fn put_redriven(tx: &Transaction<'_>, id: i64, offset: Offset) -> Result<bool, Trouble> {
+pub(crate) fn put_redriven(
+    tx: &Transaction<'_>,
+    id: i64,
+    offset: Offset,
+) -> Result<bool, JobError> {
     put(tx, "procession_redriven", id, offset)
 }
 
-fn put(tx: &Transaction<'_>, table: &str, id: i64, offset: Offset) -> Result<bool, Trouble> {
+fn put(tx: &Transaction<'_>, table: &str, id: i64, offset: Offset) -> Result<bool, JobError> {
     // SQL has no number above this one; no log has reached it.
     let number = i64::try_from(offset.get()).ok().filter(|number| *number < i64::MAX);
     let number = number.ok_or_else(|| {
@@ -212,7 +216,7 @@ pub(crate) fn unclaimed(operation: String, epoch: Epoch) -> Error {
         .with_hint(format!("epoch {epoch} was never claimed in this database, or was forgotten"))
 }
 
-fn put_epoch(tx: &Transaction<'_>, key: &Key, epoch: Epoch) -> Result<i64, Trouble> {
+fn put_epoch(tx: &Transaction<'_>, key: &Key, epoch: Epoch) -> Result<i64, JobError> {
     let mut upsert = tx.prepare_cached(
         "INSERT INTO procession_epochs (subscription, log, partition, epoch)
          VALUES (?1, ?2, ?3, ?4)
@@ -225,7 +229,7 @@ fn put_epoch(tx: &Transaction<'_>, key: &Key, epoch: Epoch) -> Result<i64, Troub
     Ok(upsert.query_row(place, |row| row.get(0))?)
 }
 
-fn put_progress(tx: &Transaction<'_>, id: i64, progress: &Progress) -> Result<(), Trouble> {
+fn put_progress(tx: &Transaction<'_>, id: i64, progress: &Progress) -> Result<(), JobError> {
     let mut upsert = tx.prepare_cached(
         "INSERT INTO procession_progress (key, progress) VALUES (?1, ?2)
          ON CONFLICT (key) DO UPDATE SET progress = excluded.progress",
@@ -235,7 +239,7 @@ fn put_progress(tx: &Transaction<'_>, id: i64, progress: &Progress) -> Result<()
 }
 
 /// The marks of a key, ascending: what ended since the last commit.
-fn marks(tx: &Transaction<'_>, id: i64) -> Result<Vec<Offset>, Trouble> {
+fn marks(tx: &Transaction<'_>, id: i64) -> Result<Vec<Offset>, JobError> {
     let mut select = tx.prepare_cached(
         "SELECT record_offset FROM procession_marks WHERE key = ?1 ORDER BY record_offset",
     )?;
@@ -244,7 +248,7 @@ fn marks(tx: &Transaction<'_>, id: i64) -> Result<Vec<Offset>, Trouble> {
 }
 
 /// Marks that the progress says as well go: below `next` at once, those in its ranges one by one.
-fn forget_covered(tx: &Transaction<'_>, id: i64, progress: &Progress) -> Result<(), Trouble> {
+fn forget_covered(tx: &Transaction<'_>, id: i64, progress: &Progress) -> Result<(), JobError> {
     let next = i64::try_from(progress.next.get()).unwrap_or(i64::MAX);
     tx.prepare_cached("DELETE FROM procession_marks WHERE key = ?1 AND record_offset < ?2")?
         .execute([id, next])?;

@@ -12,7 +12,7 @@ use procession::{Committed, Error, ErrorKind, OffsetStore};
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::support::*;
-use crate::store::{Desk, SqliteStore};
+use crate::store::{DbThread, SqliteStore};
 
 /// A wait that is over at once.
 const AT_ONCE: Duration = Duration::from_millis(1);
@@ -214,10 +214,10 @@ fn a_commit_of_several_partitions_happens_as_a_whole_or_not_at_all() {
 #[test]
 fn a_connection_whose_job_panicked_is_closed_and_says_so() {
     let bench = Bench::new();
-    let desk: Desk = block_on(bench.store.connect()).unwrap();
-    let panics = desk.call::<()>("count".to_owned(), |_| panic!("on purpose"));
+    let db: DbThread = block_on(bench.store.connect()).unwrap();
+    let panics = db.call::<()>("count".to_owned(), |_| panic!("on purpose"));
     told(block_on(panics), ErrorKind::Closed, &bench.path(), "panicked");
-    let after = desk.call("count".to_owned(), |_| Ok(1));
+    let after = db.call("count".to_owned(), |_| Ok(1));
     told(block_on(after), ErrorKind::Closed, &bench.path(), "panicked");
     bench.claim();
 }
@@ -226,14 +226,14 @@ fn a_connection_whose_job_panicked_is_closed_and_says_so() {
 #[test]
 fn a_connection_with_too_many_waiting_jobs_refuses_more() {
     let bench = Bench::new();
-    let desk = block_on(bench.store.connect()).unwrap();
+    let db = block_on(bench.store.connect()).unwrap();
     let (go, wait) = std::sync::mpsc::channel::<()>();
     let wait = Mutex::new(wait);
     let mut first = Some(move || assert!(wait.lock().unwrap().recv().is_err(), "let go"));
     let mut calls: Vec<_> = (0..1_100)
         .map(|_| {
             let block = first.take();
-            Box::pin(desk.call("count".to_owned(), move |_| {
+            Box::pin(db.call("count".to_owned(), move |_| {
                 if let Some(block) = block {
                     block();
                 }

@@ -72,7 +72,7 @@ fn a_claim_returns_what_is_marked_as_finished() {
     assert_eq!(first, progress(3, &[(5, 8), (20, 21)]), "the marks are in the progress");
     assert_eq!(bench.marks_left(), [0; 0], "and nowhere else: they are bounded by one claim");
     let (_, second) = bench.claim();
-    assert_eq!(second, first, "for good");
+    assert_eq!(second, first, "permanently");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_mark_without_a_claim_in_this_database_is_refused() {
     block_on(bench.store.forget(&bench.key())).unwrap();
     assert_eq!(bench.marks_left(), [0; 0], "forgotten with everything that was finished");
     assert_eq!(bench.mark(epoch, &[1]).unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(bench.claim().1, progress(0, &[]), "it begins anew");
+    assert_eq!(bench.claim().1, progress(0, &[]), "it starts again");
 
     let other = rusqlite::Connection::open_in_memory();
     let mut other = other.unwrap();

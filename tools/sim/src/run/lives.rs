@@ -161,7 +161,7 @@ impl Run {
         }
     }
 
-    /// A log that has met a failing disk does nothing more: its process is started anew.
+    /// A log that has met a failing disk does nothing more: its process is restarted.
     fn log_stopped(&mut self) -> Result<(), Broken> {
         if self.node.is_none() {
             return Ok(());

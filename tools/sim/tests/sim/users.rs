@@ -32,11 +32,11 @@ fn simulation() -> Simulation<Effects> {
 #[test]
 fn a_handler_that_is_not_idempotent_is_found_out_by_redelivery() {
     let failed = simulation()
-        .run(|turn, stage, effects| async move {
-            stage.step().await;
+        .run(|turn, context, effects| async move {
+            context.step().await;
             let place = (turn.partition().partition.get(), turn.offset().get());
             *effects.lock().unwrap().entry(place).or_default() += 1;
-            stage.step().await;
+            context.step().await;
             Ok::<_, io::Error>(())
         })
         .unwrap_err();
@@ -49,11 +49,11 @@ fn a_handler_that_is_not_idempotent_is_found_out_by_redelivery() {
 #[test]
 fn a_handler_that_marks_what_it_did_passes_through_every_crash() {
     let coverage = simulation()
-        .run(|turn, stage, effects| async move {
-            stage.step().await;
+        .run(|turn, context, effects| async move {
+            context.step().await;
             let place = (turn.partition().partition.get(), turn.offset().get());
             effects.lock().unwrap().insert(place, 1);
-            stage.step().await;
+            context.step().await;
             Ok::<_, io::Error>(())
         })
         .unwrap_or_else(|failed| panic!("{failed}"));
@@ -99,9 +99,9 @@ fn overlaps(zombies: bool, seeds: u64) -> Result<Coverage, Box<Failed>> {
             0 => Ok(()),
             n => Err(format!("{n} overlaps")),
         })
-        .run(|turn, stage, open| async move {
+        .run(|turn, context, open| async move {
             let _open = Entered::new(open, turn.group().unwrap().to_string());
-            stage.sleep(Duration::from_millis(u64::from(stage.random(200)))).await;
+            context.sleep(Duration::from_millis(u64::from(context.random(200)))).await;
             Ok::<_, io::Error>(())
         })
 }

@@ -43,7 +43,7 @@ crate::on_each_database! {
             assert_eq!(shop.effects().await, "placed expired paid");
         }
 
-        async fn a_timer_that_is_replaced_while_its_old_version_is_in_the_log_is_delivered_only_anew() {
+        async fn a_timer_that_is_replaced_while_its_old_version_is_in_the_log_is_delivered_only_as_replaced() {
             let db = test_db().await;
             let shop = Shop::new(&db.pool).await;
             send(&shop.log, [plain("extended")]).await;

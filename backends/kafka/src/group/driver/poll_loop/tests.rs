@@ -54,7 +54,7 @@ fn driver(
 
 /// New records would lie below the position and be skipped silently.
 #[test]
-fn a_log_that_was_cut_and_written_anew_ends_the_run() {
+fn a_log_that_was_truncated_and_rewritten_ends_the_run() {
     let cluster = MockCluster::new(1).unwrap();
     let (mut driver, recorder, _) = driver(&cluster);
     // The text after an unclean leader election (`rdkafka_offset.c`).
