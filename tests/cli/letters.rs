@@ -488,6 +488,8 @@ fn every_example_in_the_help_is_understood() {
     let program = env!("CARGO_BIN_EXE_procession");
     let mut tried = 0;
     for kind in ["parked", "dead"] {
+        let help = Command::new(program).args([kind, "--help"]).output().unwrap();
+        assert!(String::from_utf8(help.stdout).unwrap().contains("postgres://"));
         for order in ["list", "show", "redrive", "discard", "release", "skip", "supersede"] {
             let help = Command::new(program).args([kind, order, "--help"]).output().unwrap();
             let help = String::from_utf8(help.stdout).unwrap();

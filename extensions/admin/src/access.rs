@@ -131,7 +131,7 @@ impl Grant {
             Token::NotConfigured if self.open_reads => (
                 StatusCode::FORBIDDEN,
                 "actions and payloads are disabled, because the server has no token; set one with \
-                 `Admin::token`, or with PROCESSION_ADMIN_TOKEN for the CLI",
+                 `Admin::token`, or start `procession consume` with PROCESSION_ADMIN_TOKEN",
             ),
             Token::NotConfigured => (
                 StatusCode::FORBIDDEN,

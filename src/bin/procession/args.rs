@@ -43,9 +43,13 @@ enum Command {
     Resize(commands::resize::Args),
     Verify(commands::verify::Args),
     /// Parked keys: a failed record and the later records with its key
+    ///
+    /// A LOG is the folder of a file log, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME.
     #[command(subcommand)]
     Parked(letters::Command),
     /// Dead letters: failed records, and the records cascaded after them
+    ///
+    /// A LOG is the folder of a file log, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME.
     #[command(subcommand)]
     Dead(letters::Command),
     Plan(commands::plan::Args),
