@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Handle, Letters, Log, PartitionExplain};
+use procession_core::{Error, ErrorKind, Handle, Letters, Log, PartitionExplain, Version};
 use procession_file::disk::{Fault, FaultOp};
 use procession_file::{FileLog, Steps};
 
@@ -196,6 +196,10 @@ impl Run {
         if !node.coordinators.iter().all(crate::coordinator::Leases::is_settled) {
             return Ok(false);
         }
+        // The last fault may have hit a sync after the last append. A member must still report that.
+        if is_poisoned(&node.log) {
+            return Ok(false);
+        }
         let state = drive(&mut node.steps, node.log.subscriptions());
         let state =
             state.ok_or_else(|| ("stuck", "the progress store never answers".to_owned()))?;
@@ -327,6 +331,17 @@ impl Run {
             Err(error) => return Err(("damage", error_chain(&error))),
         }
         Ok(())
+    }
+}
+
+fn is_poisoned(log: &FileLog) -> bool {
+    let mut seen = Version::NEVER;
+    loop {
+        match log.changed(seen).as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(version)) => seen = version,
+            Poll::Ready(Err(error)) => return error.kind() == ErrorKind::Poisoned,
+            Poll::Pending => return false,
+        }
     }
 }
 

@@ -104,3 +104,12 @@ fn rare_crashes_during_recovery_and_redrive_keep_every_promise() {
         assert_eq!(failure, None, "seed {seed}");
     }
 }
+
+/// All records are committed before a member notices that the log is poisoned.
+#[test]
+fn a_failed_sync_after_the_last_append_loses_nothing() {
+    for seed in [3183, 4529] {
+        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
+        assert_eq!(failure, None, "seed {seed}");
+    }
+}
