@@ -42,7 +42,7 @@ use crate::membership::OutOfRange;
 /// | `budget_records` | 100,000 | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
 /// | `budget_bytes` | 64 MiB | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |
 /// | `isolated_groups_max` | What the budget and the progress allow | The most isolated keys per partition | A store that cannot keep cursors: 0 turns isolation off |
-/// | `retry_attempts` | 8 | The attempts of a record. Giving this or `retry_for` replaces both limits | Transient failures that reach the policy |
+/// | `retry_attempts` | 8 | The attempts of a record. Setting only one of this and `retry_for` removes the other limit | Transient failures that reach the policy |
 /// | `retry_for` | No time limit | How long a record is retried, or `"unlimited"` | Failures that last for a known time |
 /// | `retry_initial` | 100 ms | The first backoff, which then doubles | Retries that come too soon |
 /// | `retry_max` | 30 s | The longest backoff | A slow recovery after long failures (lower it) |
