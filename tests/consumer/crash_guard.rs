@@ -138,7 +138,7 @@ fn a_record_that_ends_the_process_goes_to_the_policy_once_its_attempts_are_used_
         assert_eq!(deaths, ATTEMPTS + 2);
         let runs = disk.runs.lock().unwrap().clone();
         assert_eq!(runs[&poison], ATTEMPTS + 2, "and it never ran again");
-        // Somebody fixes the handler.
+        // The handler is fixed.
         let builder = ConsumerBuilder::new("test", disk.log.clone(), disk.store.clone());
         disk.live(None, vec![builder.until_end()]).unwrap()[0].as_ref().unwrap();
         assert_eq!(disk.ledger.done(), 600);

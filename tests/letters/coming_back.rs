@@ -22,7 +22,7 @@ fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer()
     shop.run(Policy::park(parked.clone())).unwrap();
     assert_eq!((shop.done_of("a").len(), shop.done_of("b").len()), (1, 5));
     assert_eq!(shop.letters(&parked), ["4 parked"]);
-    // Redriven while nobody runs; newer records are there by then.
+    // The redrive is requested while no consumer runs, and newer records exist by then.
     shop.fix_handler();
     assert_eq!(shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap(), 4);
     shop.send(5..7);

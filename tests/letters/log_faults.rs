@@ -144,8 +144,8 @@ fn a_letter_is_looked_for_before_it_is_written_again() {
     }
 }
 
-/// Goal: a group is home when all of its letters are. Method: it is redriven while nobody knows whether
-/// one more of its records became a letter.
+/// A group stays parked until all its dead letters are redriven. The redrive is requested while the outcome of one
+/// more append to the park log is unknown.
 #[test]
 fn a_group_does_not_come_back_without_a_letter_that_may_be_there() {
     let (shop, parked) = (Shop::new(&["a:0"]), FaultyLog::new());

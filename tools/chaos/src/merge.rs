@@ -238,8 +238,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whoever takes over reads again: what is not there any more is nobody's to handle. What still
-    /// is there begins again, and then counts again. All of a partition, or `only` one record.
+    /// A new owner reads the partition again, so deleted records need not be handled. Those that still exist start
+    /// again, and then count again. Applies to the whole partition, or to `only` one record.
     fn pass_vanished(
         &mut self,
         sub: &str,

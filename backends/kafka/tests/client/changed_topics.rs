@@ -112,8 +112,8 @@ fn no_record_of_a_recreated_topic_counts_as_done_although_a_member_kept_committi
     assert_eq!(site.finish("m2"), 1000);
 }
 
-/// Goal: a recreated topic has nothing to do with the letters of the one before it, nor a log of letters with those of
-/// its own predecessor. Method: the new records lie where those lay that were parked.
+/// A recreated topic or park log inherits no dead letters from its predecessor. The new records have the offsets of
+/// the parked ones.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn letters_of_a_deleted_topic_are_not_taken_for_those_of_the_next_one() {

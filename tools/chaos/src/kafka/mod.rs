@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Redrives what still waits of a subscription, and was not ordered. Whether anything waits.
+    /// Redrives the subscription's dead letters that have no redrive yet. Returns true if any are unfinished.
     fn bring_back(&self, group: &str) -> Result<bool, BoxError> {
         let mut waiting = block_on(self.letters.list())?;
         waiting.retain(|waiting| &*waiting.origin.subscription == group);

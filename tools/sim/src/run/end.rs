@@ -160,7 +160,7 @@ impl Run {
         }
     }
 
-    /// Redrives what still waits in the log of letters. Says whether there was anything.
+    /// Redrives the unfinished dead letters. Returns true if there were any.
     fn bring_back(&mut self) -> Result<bool, Broken> {
         let Some(node) = &mut self.node else { return Ok(false) };
         let Some((log, steps)) = &mut node.letters else { return Ok(false) };
