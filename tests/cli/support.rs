@@ -5,10 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession::{AbsentKey, FileLog, OpenOptions, Producer, Record};
-pub(crate) use procession_testkit::wait_until;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -209,5 +210,14 @@ impl Ended {
     pub(crate) fn fails(&self, parts: &[&str]) {
         assert_eq!(self.code, Some(1), "{self:?}");
         assert!(parts.iter().all(|part| self.err.contains(part)), "{parts:?}: {self:?}");
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
+        thread::sleep(Duration::from_millis(10));
     }
 }

@@ -5,14 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use procession_admin::{Admin, AdminServer, install_recorder};
 use procession_core::{
     AbsentKey, ConsumerBuilder, Failure, Handle, Policy, Producer, Record, Turn,
 };
 use procession_memory::MemoryLog;
-pub(crate) use procession_testkit::wait_until;
 use serde_json::Value;
 
 pub(crate) const TOKEN: &str = "0123456789abcdef";
@@ -131,6 +130,15 @@ impl Drop for App {
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+}
+
+#[track_caller]
+pub(crate) fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
+        thread::sleep(Duration::from_millis(2));
+    }
 }
 
 pub(crate) struct Client {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::executor::block_on;
@@ -16,7 +16,6 @@ use procession_core::{
 use procession_file::disk::MemoryDisk;
 use procession_memory::MemoryLog;
 use procession_spool::{Spool, SpoolOptions};
-pub(crate) use procession_testkit::wait_until;
 
 pub(crate) const SEGMENT: u64 = 32 << 10;
 pub(crate) const MILLI: Duration = Duration::from_millis(1);
@@ -38,6 +37,15 @@ pub(crate) fn folder_bytes(disk: &MemoryDisk, folder: &str) -> u64 {
     let files =
         disk.files().into_iter().filter(|path| path.starts_with(format!("/spool/{folder}")));
     files.filter_map(|path| disk.open_read(&path).ok()?.size().ok()).sum()
+}
+
+#[track_caller]
+pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(45);
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition was not reached");
+        thread::sleep(MILLI);
+    }
 }
 
 pub(crate) fn text(record: &Record) -> String {
