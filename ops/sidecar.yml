@@ -35,7 +35,7 @@ spec:
           restartPolicy: Always
       containers:
         - name: procession
-          image: registry.example.com/procession:0.1.3
+          image: registry.example.com/procession:0.1.4
           command: [procession, consume, "kafka://kafka:9092/orders"]
           args:
             - --subscription=billing
