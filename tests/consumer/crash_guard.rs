@@ -25,7 +25,7 @@ use procession::{
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
-use crate::support::{Ledger, Virtual, fill, round_robin};
+use crate::support::{Ledger, SimulatedProcess, Virtual, fill, round_robin};
 
 const ATTEMPTS: u32 = 4;
 
@@ -67,10 +67,11 @@ impl Disk {
     ) -> Option<Vec<Result<Summary, Error>>> {
         let world = Virtual::new();
         let (died, mut dies) = mpsc::unbounded();
+        let process = SimulatedProcess::on(world.clone());
         let runs = consumers.into_iter().map(|builder| {
             let (runs, ledger) = (Arc::clone(&self.runs), self.ledger.clone());
             let (died, clock) = (died.clone(), world.clone());
-            let run = builder.runtime(world.clone()).workers(2).run(move |turn: Turn| {
+            let run = builder.runtime(process.clone()).workers(2).run(move |turn: Turn| {
                 let of = |stored: &Stored| (turn.partition().partition.get(), stored.offset.get());
                 let places: Vec<_> = turn.records().iter().map(of).collect();
                 for place in &places {

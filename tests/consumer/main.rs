@@ -21,6 +21,7 @@ mod fairness;
 mod file_resize;
 mod handling;
 mod hangs;
+mod incidents;
 mod independence;
 mod isolation;
 mod large_records;

@@ -235,3 +235,18 @@ fn an_unavailable_dependency_opens_the_breaker_also_with_a_requested_delay() {
     let (summary, _) = run_through(setup, 5, |now| now < ms(60_000), failure);
     assert_eq!(summary.turns_failed, 12);
 }
+
+#[test]
+fn slow_turns_that_began_before_an_outage_do_not_keep_the_breaker_closed() {
+    for turn_ms in [40, 2_000, 60_000] {
+        let (world, _, builder) = setup(200, 1_000);
+        let run = builder.until_end().run_local(async |turn| {
+            if (ms(1)..ms(600_000)).contains(&world.elapsed()) {
+                return Err(Failure::transient("connection refused"));
+            }
+            world.sleep(ms(turn_ms / 2 + turn_ms * (turn.offset().get() % 25) / 50)).await;
+            Ok(())
+        });
+        assert_eq!(world.block_on(run).unwrap().records_done, 1_000, "{turn_ms} ms");
+    }
+}

@@ -263,3 +263,49 @@ fn failing_commits_are_reported_once() {
     assert_logged(1, &["WARN", "cannot commit", "disk is full"]);
     assert_logged(1, &["INFO", "commits succeed again"]);
 }
+
+#[test]
+fn a_handler_that_keeps_blocking_its_thread_is_reported_once() {
+    for (millis, every, concurrency, warnings) in
+        [(100, 1, 256, 1), (40, 3, 256, 1), (100, 100, 256, 0), (100, 1, 1, 0)]
+    {
+        let world = Virtual::new();
+        let builder = filled(&world, 50, 500).concurrency(concurrency).until_end();
+        let run = builder.run_local(async |turn| {
+            world.sleep(ms(1)).await;
+            if turn.offset().get().is_multiple_of(every) {
+                world.block(ms(millis));
+            }
+            Ok::<_, Error>(())
+        });
+        world.block_on(run).unwrap();
+        assert_logged(warnings, &["handler_blocks", "run_blocking"]);
+    }
+}
+
+#[test]
+fn a_new_store_warns_of_the_progress_that_it_lacks_unless_that_was_copied() {
+    let (world, log, parked) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
+    world.block_on(fill(log.clone(), round_robin(5, 500)));
+    let run = |builder: ConsumerBuilder| {
+        capture();
+        let builder = builder.runtime(world.clone()).on_exhausted(Policy::park(parked.clone()));
+        let run = builder.until_end().run_local(async |turn| {
+            if turn.offset().get() == 0 { permanent(turn) } else { Ok(()) }
+        });
+        let summary = world.block_on(run).unwrap();
+        (summary.records_done, summary.records_parked)
+    };
+    assert_eq!(run(log.subscribe("test")), (400, 100));
+
+    let store = MemoryStore::new();
+    assert_eq!(world.block_on(log.offsets("test").copy_to(store.clone())).unwrap(), 1);
+    world.block_on(fill(log.clone(), round_robin(5, 5)));
+    assert_eq!(run(log.subscribe("test").store(store.clone())), (4, 1), "the key is still parked");
+    assert_logged(0, &["WARN"]);
+    assert_eq!(world.block_on(log.offsets("test").copy_to(store.clone())).unwrap(), 0);
+    assert_eq!(run(log.subscribe("test").store(store)), (0, 0));
+
+    assert_eq!(run(log.subscribe("test").store(MemoryStore::new())).0, 404);
+    assert_logged(1, &["progress_left_behind", "offset 500", "copy_to"]);
+}

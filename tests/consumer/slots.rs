@@ -1,5 +1,7 @@
 //! What a consumer promises when slots are its executor, and what else they promise.
 
+mod defaults;
+
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

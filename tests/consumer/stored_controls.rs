@@ -16,6 +16,7 @@ use procession::{
 use procession_memory::MemoryLog;
 
 use crate::common::{ms, run_during};
+use crate::logs::{assert_logged, capture};
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill};
 
@@ -314,4 +315,19 @@ async fn the_primary_of_a_file_log_and_a_shared_handle_follow_each_other() {
         handles.iter().for_each(Handle::request_shutdown);
     };
     assert!(join(runs, script).await.0.iter().all(Result::is_ok));
+}
+
+#[test]
+fn until_end_names_the_stored_pauses_that_it_waits_for() {
+    let site = Site::new();
+    capture();
+    site.run(site.builder(), async |handle| {
+        handle.store_control(Control::PauseGroup("a/0".into())).await.unwrap();
+        handle.store_control(Control::PauseTenant("b".into())).await.unwrap();
+    });
+    assert_logged(0, &["end_waits"]);
+    site.world.block_on(site.send("a", 3));
+    site.run(site.builder().until_end(), async |_| site.world.sleep(SECOND).await);
+    assert_logged(1, &["end_waits", "key \"a/0\" is paused"]);
+    assert_logged(1, &["end_waits", "tenant \"b\" is paused"]);
 }

@@ -1,5 +1,7 @@
 //! What the stream of deliveries promises.
 
+mod loops;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

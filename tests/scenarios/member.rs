@@ -18,6 +18,7 @@ use procession_slots::{Slots, SlotsOptions};
 use crate::history::{Event, Member};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
 use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, tenant_of};
+use crate::support::SimulatedProcess;
 use crate::world::{KEY_HEADER, World, decode};
 use crate::{outputs, transactions};
 
@@ -69,7 +70,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
     let budget = if scenario.has(Feature::SmallBudget) { 16 } else { 10_000 };
     let budget = Budget::new(budget, 64 << 20);
     let mut builder = (logs.subscribe)()
-        .runtime(Arc::clone(&world.runtime))
+        .runtime(SimulatedProcess::on(Arc::clone(&world.runtime)))
         .workers(2)
         .seed(scenario.seed)
         .drain_within(LONG)
@@ -174,7 +175,12 @@ async fn run(
         }
     } else if stream {
         let deliveries = consumer.stream().try_for_each_concurrent(None, |delivery| {
-            handler(delivery.turn()).map(|result| delivery.finish(result))
+            // Both ways to handle a delivery.
+            if member.is_multiple_of(2) {
+                handler(delivery.turn()).map(|result| delivery.finish(result)).left_future()
+            } else {
+                delivery.run(|turn| handler(&turn)).map(Ok).right_future()
+            }
         });
         deliveries.await
     } else {

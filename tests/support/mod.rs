@@ -21,9 +21,9 @@ use procession::{BoxFuture, Log, Record, Runtime, Timer};
 pub use procession_testkit::hooked;
 
 /// A runtime of one thread whose time stands still while anything can run, and then jumps to the
-/// next timer.
+/// next timer. Each consumer on it is a process of its own, so dropping one simulates a crash.
 #[derive(Clone)]
-pub struct Virtual(Arc<Mutex<World>>, u64);
+pub struct Virtual(Arc<Mutex<World>>);
 
 struct World {
     start: Instant,
@@ -51,9 +51,7 @@ impl Virtual {
         let start = Instant::now();
         let (timers, spawned) = (BTreeMap::new(), Vec::new());
         let world = World { start, now: start, timers, timer_ids: 0, looks: 0, spawned };
-        // Tests that run beside each other are processes of their own.
-        static WORLDS: AtomicU64 = AtomicU64::new(1);
-        Self(Arc::new(Mutex::new(world)), WORLDS.fetch_add(1, Ordering::Relaxed))
+        Self(Arc::new(Mutex::new(world)))
     }
 
     /// Time since the start.
@@ -167,8 +165,41 @@ impl Runtime for Virtual {
     }
 
     fn process(&self) -> u64 {
+        new_process_id()
+    }
+}
+
+/// One process on a simulated runtime. The consumers that have clones of it share that process.
+#[derive(Clone)]
+pub struct SimulatedProcess(Arc<dyn Runtime>, u64);
+
+impl SimulatedProcess {
+    pub fn on(runtime: impl Runtime + 'static) -> Self {
+        Self(Arc::new(runtime), new_process_id())
+    }
+}
+
+impl Runtime for SimulatedProcess {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+    fn wall(&self) -> SystemTime {
+        self.0.wall()
+    }
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.0.spawn(task);
+    }
+    fn timer(&self) -> Box<dyn Timer> {
+        self.0.timer()
+    }
+    fn process(&self) -> u64 {
         self.1
     }
+}
+
+fn new_process_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 struct VirtualTimer {

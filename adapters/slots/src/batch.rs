@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use procession_core::Offset;
 
+/// By default, the busiest slot gets this many turns. Slots idle at the end of each batch, so with 16 about half of 64
+/// slots are in use on average, and with 4 about a quarter.
+const TURNS_PER_SLOT: u32 = 16;
+/// With quick turns, a batch still lasts long enough to be worth its commit.
+const WITHIN_MIN: Duration = Duration::from_millis(50);
+
 /// The bounds of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
@@ -11,8 +17,8 @@ pub(crate) struct Bounds {
     pub(crate) min: u64,
     /// The most records.
     pub(crate) max: u64,
-    /// How long its turns may take in the busiest slot.
-    pub(crate) within: Duration,
+    /// How long its turns may take in the busiest slot, if the user has set that.
+    pub(crate) within: Option<Duration>,
 }
 
 /// The records of a claim between two acknowledgements.
@@ -28,6 +34,7 @@ pub(crate) struct Batch {
     records: u64,
     /// How long the turns of this one took together, slot by slot.
     work: Vec<Duration>,
+    slowest_turn: Duration,
     /// Where it ended, once all its records are terminal.
     finished: Option<Offset>,
     /// Whether its commit has been requested.
@@ -41,6 +48,7 @@ impl Batch {
             size: u64::from(slots).clamp(bounds.min, bounds.max),
             records: 0,
             work: vec![Duration::ZERO; slots as usize],
+            slowest_turn: Duration::ZERO,
             finished: None,
             asked: false,
         }
@@ -54,6 +62,12 @@ impl Batch {
     /// A turn has ended in a slot, after so long.
     pub(crate) fn worked(&mut self, slot: usize, time: Duration) {
         self.work[slot] = self.work[slot].saturating_add(time);
+        self.slowest_turn = self.slowest_turn.max(time);
+    }
+
+    /// Makes room for as many new records as are `carried` over from the batch before.
+    pub(crate) fn make_room(&mut self, carried: u64, bounds: Bounds) {
+        self.size = self.size.max(2 * carried).min(bounds.max);
     }
 
     /// A record has become terminal.
@@ -84,16 +98,19 @@ impl Batch {
         self.adapt(bounds);
         self.records = 0;
         self.work.fill(Duration::ZERO);
+        self.slowest_turn = Duration::ZERO;
         (self.finished, self.asked) = (None, false);
         true
     }
 
     /// Chooses the size of the next batch by the work in the busiest slot of this one.
     fn adapt(&mut self, bounds: Bounds) {
+        let default = self.slowest_turn.saturating_mul(TURNS_PER_SLOT).max(WITHIN_MIN);
+        let within = bounds.within.unwrap_or(default);
         let longest = self.work.iter().max().map_or(1, |time| time.as_nanos().max(1));
-        let fits = u128::from(self.records) * bounds.within.as_nanos() / longest;
+        let fits = u128::from(self.records) * within.as_nanos() / longest;
         let fits = u64::try_from(fits).unwrap_or(u64::MAX);
-        if longest > bounds.within.as_nanos() {
+        if longest > within.as_nanos() {
             self.size = fits.clamp(self.size / 2, self.size);
         } else if self.records >= self.size {
             self.size = fits.min(self.size.saturating_mul(2));
@@ -107,7 +124,7 @@ impl Batch {
 mod tests {
     use super::*;
 
-    const WITHIN: Duration = Duration::from_millis(50);
+    const WITHIN: Option<Duration> = Some(Duration::from_millis(50));
 
     /// The size at which it settles when every record takes `work` and the slots share them evenly.
     fn settles_at(slots: u32, work: Duration, bounds: Bounds) -> u64 {

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
 use procession_core::{
-    Budget, Chunk, Claim, Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next, Offset,
-    PartitionId, Progress, Revoke, Scope, TurnId, Verdict,
+    AbsentKey, Budget, Chunk, Claim, Completed, Explain, GroupExecutor, GroupState, Hold, Load,
+    Next, Offset, PartitionId, Progress, Revoke, Scope, TurnId, Verdict,
 };
 use siphasher::sip::SipHasher13;
 
@@ -78,10 +78,10 @@ impl Slots {
         }
     }
 
-    pub(crate) const fn bounds(&self) -> Bounds {
-        let SlotsOptions { batch_min: min, batch_max: max, batch_within: within, .. } =
+    pub(crate) fn bounds(&self) -> Bounds {
+        let SlotsOptions { slots, batch_min, batch_max: max, batch_within: within, .. } =
             self.options;
-        Bounds { min, max, within }
+        Bounds { min: batch_min.unwrap_or_else(|| max.min(slots.into())), max, within }
     }
 
     fn tell(&mut self, now: Instant) {
@@ -225,6 +225,22 @@ impl GroupExecutor for Slots {
 
     fn held(&self, claim: Claim) -> Option<Budget> {
         Some(self.partitions[self.find(claim)?].live.as_ref()?.held)
+    }
+
+    fn absent_key(&self) -> Option<AbsentKey> {
+        Some(self.options.absent_key)
+    }
+
+    fn defer(&mut self, id: TurnId) {
+        if let Some(at) = self.turns.defer(id) {
+            self.row.free(self.partitions[at.partition].groups[at.group].slot);
+        }
+    }
+
+    fn read_past_failures(&mut self, claim: Claim) {
+        if let Some(partition) = self.find(claim) {
+            self.carry_over(partition);
+        }
     }
 
     fn cancel_back_off(&mut self, scope: &Scope) {

@@ -138,8 +138,15 @@ impl Slots {
         };
         let (claim, offset) = (live.claim, head.stored.offset);
         let attempt = NonZeroU32::MIN.saturating_add(group.attempts);
-        let open =
-            Open { group: at, claim, offset, attempt: attempt.get(), since: now, zombie: false };
+        let open = Open {
+            group: at,
+            claim,
+            offset,
+            attempt: attempt.get(),
+            since: now,
+            zombie: false,
+            has_slot: true,
+        };
         let id = self.turns.open(open);
         live.open += 1;
         (group.turn, group.wait, group.since) = (Some(id.index), Wait::Aside, now);
@@ -156,10 +163,12 @@ impl Slots {
         let mut completed = Completed::default();
         if !turn.zombie {
             let Some(live) = &mut partition.live else { unreachable!("a zombie has no claim") };
-            self.row.free(group.slot);
             live.open -= 1;
-            let took = now.saturating_duration_since(turn.since);
-            live.batch.worked(group.slot - partition.first_slot, took);
+            if turn.has_slot {
+                self.row.free(group.slot);
+                let took = now.saturating_duration_since(turn.since);
+                live.batch.worked(group.slot - partition.first_slot, took);
+            }
             if verdict.terminal > 0 {
                 if let Some(head) = group.records.pop_front() {
                     live.window.finish(head.place);
@@ -234,6 +243,21 @@ impl Slots {
             for group in groups {
                 self.settle(GroupIndex { partition: at, group }, now);
             }
+        }
+    }
+
+    /// Begins the next batch with the unfinished records of this one, if it is full and its finished ones are durable.
+    pub(crate) fn carry_over(&mut self, at: usize) {
+        let bounds = self.bounds();
+        let Some(live) = &mut self.partitions[at].live else { return };
+        if live.held.records == 0 || !live.announced.minus(live.delivered).is_spent() {
+            return;
+        }
+        let finished = live.window.snapshot();
+        if finished.next == live.committed.next && finished.done == live.committed.done {
+            live.batch.make_room(live.held.records, bounds);
+            live.begin_batch();
+            self.begun.push_back(at);
         }
     }
 

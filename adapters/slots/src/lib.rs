@@ -48,13 +48,16 @@
 //! # Blocking
 //! - A record waits until the earlier records of its group have finished, including their retries.
 //! - It also waits for a *running* turn of any group in its slot. It does not wait for a group that
-//!   is backing off, is held, or is waiting for a turn of an earlier claim.
+//!   is backing off, is paused or held, or is waiting for a turn of an earlier claim.
 //! - At the concurrency limit, partitions get equal shares of the turns, and each starts its records
 //!   in offset order as far as its slots allow. A new or idle partition goes first for at most two
 //!   batches.
 //! - The next batch waits for the slowest record of the current one. A slow, backing-off or blocked
 //!   group therefore eventually stalls its partition. It does not stall other partitions, even with
-//!   [shared](SlotsOptions::shared) slots.
+//!   [shared](SlotsOptions::shared) slots. The health and a [warning](procession_core::Warning::PartitionWaits) name
+//!   the key.
+//! - While the circuit breaker is open, failed records are carried over to the next batch, once the finished ones are
+//!   durable. The breaker needs new records to tell bad ones from an outage.
 //!
 //! # Bounds
 //! Records stay in memory until they finish, up to the [`budget`](SlotsOptions::budget). The batch

@@ -10,9 +10,8 @@ const SLOTS_MAX: u32 = 1 << 16;
 /// Settings of [`Slots`](crate::Slots).
 ///
 /// ```
-/// use std::time::Duration;
 /// use procession_slots::{Slots, SlotsOptions};
-/// let options = SlotsOptions::new().slots(16).batch_within(Duration::from_millis(20));
+/// let options = SlotsOptions::new().slots(16).batch(16, 500);
 /// let slots = Slots::new(options);
 /// # let _ = slots;
 /// ```
@@ -21,9 +20,9 @@ pub struct SlotsOptions {
     pub(crate) slots: u32,
     pub(crate) shared: bool,
     pub(crate) budget: Budget,
-    pub(crate) batch_min: u64,
+    pub(crate) batch_min: Option<u64>,
     pub(crate) batch_max: u64,
-    pub(crate) batch_within: Duration,
+    pub(crate) batch_within: Option<Duration>,
     pub(crate) absent_key: AbsentKey,
     pub(crate) seed: Option<(u64, u64)>,
 }
@@ -34,9 +33,9 @@ impl Default for SlotsOptions {
             slots: 64,
             shared: false,
             budget: Budget::new(100_000, 64 << 20),
-            batch_min: 1,
+            batch_min: None,
             batch_max: 3_000,
-            batch_within: Duration::from_millis(50),
+            batch_within: None,
             absent_key: AbsentKey::Reject,
             seed: None,
         }
@@ -85,25 +84,27 @@ impl SlotsOptions {
         self
     }
 
-    /// The minimum and maximum batch size, in records; 1 and 3,000 by default. The progress of
+    /// The minimum and maximum batch size, in records; one per slot and 3,000 by default. The progress of
     /// 3,000 records [fits in Kafka's commit metadata](crate#bounds).
     ///
     /// Equal bounds fix the size. `min` is raised to at least 1, and `max` to at least `min`.
     #[must_use]
     pub const fn batch(mut self, min: u32, max: u32) -> Self {
-        self.batch_min = if min == 0 { 1 } else { min as u64 };
-        self.batch_max = if max as u64 <= self.batch_min { self.batch_min } else { max as u64 };
+        let min = if min == 0 { 1 } else { min as u64 };
+        self.batch_min = Some(min);
+        self.batch_max = if max as u64 <= min { min } else { max as u64 };
         self
     }
 
-    /// The target for a batch's total handler time in its busiest slot; 50 ms by default. After a
+    /// The target for a batch's total handler time in its busiest slot. The default is 16 times the
+    /// batch's slowest turn, and at least 50 ms, which keeps the slots in use at any handler time. After a
     /// slower batch the size shrinks, to no less than half. After a full and faster one it grows,
     /// to no more than double.
     ///
     /// Only running turns count. Backoff and waiting for the concurrency limit do not.
     #[must_use]
     pub const fn batch_within(mut self, time: Duration) -> Self {
-        self.batch_within = time;
+        self.batch_within = Some(time);
         self
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct Open {
     pub(crate) since: Instant,
     /// Its claim was fenced: it only keeps its group shut.
     pub(crate) zombie: bool,
+    /// Its slot is busy. It is not for a zombie, or for a turn that the consumer keeps without running it.
+    pub(crate) has_slot: bool,
 }
 
 impl Turns {
@@ -44,10 +46,17 @@ impl Turns {
         self.open.get(index as usize).map(|(_, turn)| turn)
     }
 
-    /// The claim of this turn was fenced. Says whether that is news.
+    /// The claim of this turn was fenced. Returns whether it had its slot until now.
     pub(crate) fn outlive(&mut self, index: u32) -> bool {
-        let turn = self.open.get_mut(index as usize);
-        turn.is_some_and(|(_, turn)| !std::mem::replace(&mut turn.zombie, true))
+        let Some((_, turn)) = self.open.get_mut(index as usize) else { return false };
+        turn.zombie = true;
+        std::mem::take(&mut turn.has_slot)
+    }
+
+    /// The turn will not run. Returns its group if it had its slot until now.
+    pub(crate) fn defer(&mut self, id: TurnId) -> Option<GroupIndex> {
+        let (generation, turn) = self.open.get_mut(id.index as usize)?;
+        (*generation == id.generation && std::mem::take(&mut turn.has_slot)).then_some(turn.group)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -222,12 +222,9 @@ impl Turn {
     /// # async fn book(cents: u64) -> Result<(), BoxError> { Ok(()) }
     /// # async fn f(builder: ConsumerBuilder, codec: impl Codec<Value = u64>) -> Result<(), Error> {
     /// let codec = &codec;
-    /// builder.stream()?.try_for_each_concurrent(64, |delivery| async move {
-    ///     let result = match delivery.decode(codec) {
-    ///         Ok(cents) => book(cents).await,
-    ///         Err(failure) => Err(failure.into()),
-    ///     };
-    ///     delivery.finish(result)
+    /// builder.stream()?.try_for_each_concurrent(None, |delivery| async move {
+    ///     delivery.run(|turn| async move { book(turn.decode(codec)?).await }).await;
+    ///     Ok(())
     /// }).await
     /// # }
     /// ```

@@ -244,6 +244,12 @@ pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
     (failure, end)
 }
 
+/// The failure of a turn that was dropped at its timeout.
+pub(crate) fn timed_out(limit: Duration) -> (Failure, TurnEnd) {
+    let why = format!("the turn ran for longer than {limit:?} and was dropped");
+    (Failure::transient(why), TurnEnd::TimedOut)
+}
+
 /// Formats an error with its sources.
 pub(crate) fn error_chain(error: &dyn StdError) -> String {
     let mut text = error.to_string();

@@ -200,9 +200,9 @@ fn workers_run_four_records(count: usize) {
 async fn next_delivery(engine: &Arc<Engine>) -> Delivery {
     let mut next = Vec::new();
     let turn = poll_fn(|cx| {
-        if !engine.deliver(&mut next) {
+        if !engine.deliver(&mut next, engine.runtime.now()) {
             engine.set_waker(0, cx.waker());
-            engine.deliver(&mut next);
+            engine.deliver(&mut next, engine.runtime.now());
         }
         next.pop().map_or(Poll::Pending, Poll::Ready)
     });
@@ -277,7 +277,7 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
         let engine = Arc::clone(&engine);
         thread::spawn(move || {
             let mut next = Vec::new();
-            engine.deliver(&mut next);
+            engine.deliver(&mut next, engine.runtime.now());
             // The group's next, unless the drain came first.
             if let Some(turn) = next.pop() {
                 assert_eq!(turn.offset().get(), 1);
@@ -292,7 +292,10 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
     };
     assert!(progress.next.get() >= 1, "what was acknowledged is finished: {drained:?}");
     assert_eq!(engine.locked(|state| state.open_turns()), 0);
-    assert!(!engine.deliver(&mut Vec::new()), "something begins behind the drain");
+    assert!(
+        !engine.deliver(&mut Vec::new(), engine.runtime.now()),
+        "something begins behind the drain"
+    );
     EngineInlet(Arc::clone(&engine)).event(Event::Lost(vec![PARTITION]));
     acknowledges.join().unwrap();
     asks.join().unwrap();

@@ -46,7 +46,6 @@ extended_executor! {
     fn explain_claim(self: &Self, claim: Claim) -> Option<PartitionExplain>;
     fn head_time(self: &Self, scope: &Scope) -> Option<Timestamp>;
     fn oldest_not_stopped(self: &Self, claim: Claim, oldest: Offset) -> Option<Offset>;
-    fn defer(self: &mut Self, turn: TurnId);
 
     // Room in a partition, for `park_when_full` and health checks.
     fn ceiling(self: &Self, claim: Claim) -> Option<Budget>;

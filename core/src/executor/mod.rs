@@ -35,7 +35,7 @@ pub use window::OffsetWindow;
 use std::time::Instant;
 
 use crate::log::Chunk;
-use crate::types::{Budget, Claim, Offset, Progress};
+use crate::types::{AbsentKey, Budget, Claim, Offset, Progress};
 
 /// Decides which records may run, and tracks which are finished.
 ///
@@ -80,7 +80,7 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// | [`tenant`](crate::ConsumerBuilder::tenant), [`keep_newest`](crate::ConsumerBuilder::keep_newest), [`exactly_once`](crate::ConsumerBuilder::exactly_once) | `build` refuses them |
 /// | The builder's `order`, `batch` and `group_interval` | `build` refuses them; set them on the executor |
 /// | [`Status`](crate::Status) | It lists only the hottest groups, and does not count ready, waiting or isolated ones |
-/// | [`Health`](crate::Health) | It does not report blocked partitions, or ready records that do not start |
+/// | [`Health`](crate::Health) | It names the key that [keeps a partition from being read](crate::Warning::PartitionWaits), but does not report ready records that do not start |
 ///
 /// # Conformance
 /// Test an implementation with `executor_suite!` from `procession-conformance`, which runs these
@@ -218,6 +218,25 @@ pub trait GroupExecutor: Send {
     fn ordering(&self) -> Order {
         Order::PerGroup
     }
+
+    /// How it orders records without a key, so that the consumer can warn if its own setting differs. The default,
+    /// `None`, skips that check.
+    fn absent_key(&self) -> Option<AbsentKey> {
+        None
+    }
+
+    /// The turn that [`next`](Self::next) has just returned waits for a pause or the circuit breaker. It stays open, and
+    /// is later completed without having run. Free what it shares with other scopes. The default does nothing.
+    fn defer(&mut self, id: TurnId) {
+        let _ = id;
+    }
+
+    /// The circuit breaker is open, and every waiting record has failed. It needs others to tell bad records from an
+    /// outage, so give the claim more [`credit`](Self::credit) if your bounds allow it. Called at each probe. The default
+    /// does nothing, which suits an executor that always reads up to its budget.
+    fn read_past_failures(&mut self, claim: Claim) {
+        let _ = claim;
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -275,6 +294,15 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
     fn ordering(&self) -> Order {
         (**self).ordering()
+    }
+    fn absent_key(&self) -> Option<AbsentKey> {
+        (**self).absent_key()
+    }
+    fn defer(&mut self, id: TurnId) {
+        (**self).defer(id);
+    }
+    fn read_past_failures(&mut self, claim: Claim) {
+        (**self).read_past_failures(claim);
     }
 }
 

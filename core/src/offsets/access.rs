@@ -117,7 +117,7 @@ impl Access {
         Error::new(kind, format!("{action} subscription \"{name}\" of log \"{log}\""))
     }
 
-    fn key(&self, partition: Partition) -> Key {
+    pub(super) fn key(&self, partition: Partition) -> Key {
         Key { subscription: Arc::clone(&self.subscription), log: self.log.info().uuid, partition }
     }
 }

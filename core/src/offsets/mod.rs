@@ -2,12 +2,14 @@
 //!
 //! - `access`: the log and store of one subscription.
 //! - `barriers`: keeps a change from reordering a group that a resize has moved.
+//! - `copy`: carries the progress over to another store.
 //! - `elsewhere`: tells a log's own store that the progress is in another.
 //! - `seek`, `skip`: one request each, with its change to the progress as a pure function.
 //! - `target`: where a seek goes.
 
 mod access;
 mod barriers;
+mod copy;
 mod elsewhere;
 mod seek;
 mod skip;
@@ -114,6 +116,22 @@ impl SubscriptionOffsets {
     /// Returns a request to mark one record as finished without running it.
     pub fn skip(&self, partition: Partition, offset: Offset) -> SkipRequest {
         SkipRequest::new(self.0.clone(), partition, offset)
+    }
+
+    /// Copies the progress to `store`, so that the subscription continues where it is once you set that
+    /// [custom store](crate::ConsumerBuilder::store). Finished records stay finished, and parked keys stay parked.
+    /// Stop the members first. Returns the number of partitions that it copied.
+    ///
+    /// A partition that has other progress in `store` is left as it is. The original is kept, and on a file log or
+    /// PostgreSQL it holds back retention until you remove the subscription there.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped or a store fails, some partitions may have been copied. The call can be repeated.
+    ///
+    /// # Errors
+    /// [`Locked`](crate::ErrorKind::Locked) if the subscription has members, and the errors of both stores.
+    pub async fn copy_to(&self, store: impl OffsetStore + 'static) -> Result<usize, Error> {
+        copy::copy(&self.0, &Access { store: Arc::new(store), ..self.0.clone() }).await
     }
 
     /// Refuses to move these partitions while the others run, if that could reorder a group that a resize has moved.

@@ -43,8 +43,9 @@ pub trait Runtime: Send + Sync {
     /// Identifies the process. A record that is suspected of crashing it runs while no other turn
     /// with the same number runs, in any consumer.
     ///
-    /// Keep the default, 0, except in a simulation of several processes. There, give each live
-    /// process a distinct number, so that they do not affect each other.
+    /// Keep the default, 0, except in a simulation of several processes. There, give each
+    /// process a new number, also after a simulated crash: dropping a consumer is no crash for the next one with its
+    /// number.
     fn process(&self) -> u64 {
         0
     }

@@ -43,9 +43,11 @@ fn probe(
         let health = handle.health();
         ok &= passes(&health);
         for mut problem in health.problems {
-            // The error can contain a key.
-            if let (HealthProblem::Stopped { error, .. }, Err(_)) = (&mut problem, grant.read()) {
-                *error = None;
+            // These texts can contain a key.
+            match (&mut problem, grant.read()) {
+                (HealthProblem::Stopped { error, .. }, Err(_)) => *error = None,
+                (HealthProblem::Stalled { cause, .. }, Err(_)) => *cause = "see the status".into(),
+                _ => {}
             }
             let (kind, reason) = (&json!(problem)["kind"], problem.to_string());
             problems.push(json!({"consumer": name, "kind": kind, "reason": reason}));

@@ -18,6 +18,7 @@ use super::case::{
 };
 use super::world::World;
 use crate::history::Fault;
+use crate::support::SimulatedProcess;
 
 const SUBSCRIPTION: &str = "webhooks";
 /// About what fits into Kafka's commit metadata.
@@ -158,7 +159,7 @@ impl Member {
 fn configure(world: &Arc<World>, logs: &Logs) -> ConsumerBuilder {
     let (case, warned) = (&world.case, Arc::clone(world));
     let mut builder = (logs.subscribe)()
-        .runtime(Arc::clone(&world.runtime))
+        .runtime(SimulatedProcess::on(Arc::clone(&world.runtime)))
         .workers(2)
         .seed(case.seed)
         .budget(Budget::new(case.budget, 64 << 20))

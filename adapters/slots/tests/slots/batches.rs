@@ -266,7 +266,7 @@ fn a_record_without_a_key_is_moved_away_alone() {
 /// Ten milliseconds a record, fifty a batch: five.
 #[test]
 fn batches_are_as_large_as_a_slot_can_handle_in_time() {
-    let mut world = World::new(one_slot());
+    let mut world = World::new(one_slot().batch_within(5 * MOMENT));
     let claim = world.assign(0, 1);
     let (mut next, mut window, mut sizes) = (0, 0, Vec::new());
     for _ in 0..10 {

@@ -160,6 +160,9 @@ impl ConsumerBuilder {
     /// the handler writes to. The log's lag reports then do not see this subscription. To seek or skip, pass `store` to
     /// [`SubscriptionOffsets::new`](crate::SubscriptionOffsets::new); the `offsets` of a file or memory log refuses.
     ///
+    /// A subscription that has run before starts again, with [`Warning::ProgressLeftBehind`], unless you
+    /// [copy its progress](crate::SubscriptionOffsets::copy_to) first.
+    ///
     /// If a file log is restored from a backup and `store` is ahead of it, the consumer stops with
     /// [`Mismatch`](crate::ErrorKind::Mismatch) or [`NotYetWritten`](crate::ErrorKind::NotYetWritten). For that, each commit
     /// reads its last finished record and stores a checksum of it.
@@ -170,6 +173,7 @@ impl ConsumerBuilder {
     /// Progress has no checksum between a seek and the next commit, or if it comes from an earlier version.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
+        self.options.replaced_store.get_or_insert_with(|| Arc::clone(&replaced));
         self.holds_retention = true;
         self.transactions = None;
         self.options.history = None;
@@ -318,6 +322,13 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Runs as without a runtime, but by the clock of this one. For tests.
+    #[doc(hidden)]
+    pub fn clock(mut self, runtime: impl Runtime + 'static) -> Self {
+        self.options.spawns_nothing = true;
+        self.runtime(runtime)
+    }
+
     /// Sets the number of worker tasks. The default is one per core, and the number is capped at
     /// the [`concurrency`](Self::concurrency). [`build`](Self::build) rejects 0, and any value
     /// without a [`runtime`](Self::runtime).
@@ -329,7 +340,7 @@ impl ConsumerBuilder {
     /// Replaces the default executor, [`Chains`](crate::Chains). The new executor enforces its own
     /// [`budget`](Self::budget), and [`absent_key`](Self::absent_key) must be set on both it and
     /// this builder. [`build`](Self::build) rejects an order, batch or group interval that is set
-    /// on the builder, because it would have no effect.
+    /// on the builder, because it would have no effect. Other such settings cause [`Warning::SettingIgnored`].
     pub fn executor(mut self, executor: impl GroupExecutor + 'static) -> Self {
         self.executor = Some(Box::new(executor));
         self
@@ -361,7 +372,7 @@ impl ConsumerBuilder {
     /// result counts, and no second attempt overlaps it. [`Warning::TurnStuck`] is reported once:
     /// at the timeout with a [`runtime`](Self::runtime) or `run_blocking`, otherwise when the
     /// handler returns. A [`Delivery`](crate::Delivery) that is held too long is also reported but
-    /// not revoked.
+    /// not revoked, unless you use [`Delivery::run`](crate::Delivery::run).
     ///
     /// Work that the handler has *spawned*, as a task or on a thread pool, is not cancelled and may
     /// overlap the next attempt. Abort such work on drop, or give it its own timeout.
@@ -377,7 +388,8 @@ impl ConsumerBuilder {
     /// An abort, a stack overflow or running out of memory cannot be caught. Under any policy
     /// except [`Policy::Stop`], the consumer finds the responsible record across restarts:
     ///
-    /// 1. After two unclean shutdowns within an hour (kills, or dropped futures), it durably marks
+    /// 1. After two unclean shutdowns within an hour (a consumer that is dropped and restarted within one
+    ///    process does not count), it durably marks
     ///    the records that were unfinished at both before it runs them, and reports
     ///    [`Warning::CrashLoop`].
     /// 2. After another crash, it runs the marked records one at a time, so that each further crash
@@ -418,6 +430,9 @@ impl ConsumerBuilder {
     /// - The progress reaches its [size limit](Self::progress_bytes_max). Half of the waiting
     ///   groups are parked, lowest offset first. [`Warning::ProgressGrows`] is reported from half
     ///   of the limit.
+    ///
+    /// With a custom [`executor`](Self::executor) that reads in batches, they are also parked when
+    /// [the next batch waits](Warning::PartitionWaits) only for them.
     pub fn park_when_full(mut self, log: impl Log + 'static) -> Self {
         self.options.policies.full = Some(Policy::park(log));
         self

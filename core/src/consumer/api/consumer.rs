@@ -101,14 +101,15 @@ impl Consumer {
     /// Without a runtime, everything runs inside this future, on any executor. With one, turns run
     /// on worker tasks, and this future reads, claims and commits. A handler that blocks its thread
     /// is detected and given one turn at a time, so that commits and shutdown proceed between
-    /// turns; it still delays the other turns on that thread.
+    /// turns; it still delays the other turns on that thread, and is
+    /// [reported](crate::Warning::HandlerBlocks).
     ///
     /// A handler error is transient unless it is a [`Failure`](crate::Failure) or
     /// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. A panic is caught and is
     /// transient. Transient failures are retried with backoff, and only their group waits.
     ///
     /// # Cancel safety
-    /// Dropping the future loses no records, but acts like a crash. Running turns are cancelled at
+    /// Dropping the future loses no records, but is no clean shutdown. Running turns are cancelled at
     /// their await points (with a runtime, when their worker is next polled), nothing more is
     /// committed, and uncommitted records run again.
     ///
@@ -128,7 +129,7 @@ impl Consumer {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<BoxError> + Send + 'static,
     {
-        if self.guard.0.options().runtime.is_none() {
+        if self.guard.0.options().is_inline() {
             return self.run_local(handler).await;
         }
         let _running = self.guard.0.completion.begin_run();

@@ -1,5 +1,7 @@
 //! A turn that the application finishes explicitly.
 
+mod run;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,23 +20,26 @@ use crate::observe::TurnEnd;
 
 /// An unfinished [`Turn`] from a [`Deliveries`](crate::Deliveries) stream.
 ///
-/// No other turn of its group starts while it exists. Finish it with [`ack`](Self::ack),
-/// [`retry`](Self::retry), [`reject`](Self::reject) or [`finish`](Self::finish), from any thread or
-/// task. The call takes effect at once, even if the stream is not being polled: the group can
+/// No other turn of its group starts while it exists. Pass a handler to [`run`](Self::run), or do the work yourself and
+/// pass its result to [`complete`](Self::complete), from any thread or
+/// task. The result takes effect at once, even if the stream is not being polled: the group can
 /// continue, and so can a handoff that waits for this turn.
 ///
 /// **Dropping** a delivery causes redelivery. Its records stay at the head of their group and
 /// return after a backoff (100 ms, doubling). This counts as
 /// [`deliveries_abandoned`](crate::Summary::deliveries_abandoned), not as an attempt. Sixteen drops
-/// in a row for one record end the stream with an [`Abandoned`](crate::ErrorKind::Abandoned) error.
+/// in a row for one record block, park or cascade its group, if that is the [`Policy`](crate::Policy). The other
+/// policies would let the group continue without the record, so the stream ends with an
+/// [`Abandoned`](crate::ErrorKind::Abandoned) error instead.
 ///
-/// A delivery may be held indefinitely. One that exceeds the
+/// Outside `run`, a delivery may be held indefinitely. One that exceeds the
 /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is reported as a warning but not revoked.
 ///
 /// # Errors
-/// Finishing a delivery fails with [`Fenced`](crate::ErrorKind::Fenced) if its partition was lost,
-/// or with [`Closed`](crate::ErrorKind::Closed) if the stream was dropped. Its records then run
-/// again, on this member or another.
+/// [`ack`](Self::ack), [`retry`](Self::retry), [`reject`](Self::reject) and [`finish`](Self::finish) tell you if the
+/// result came too late. They fail with [`Fenced`](crate::ErrorKind::Fenced) if the partition was lost,
+/// or with [`Closed`](crate::ErrorKind::Closed) if the stream was dropped. The records then run
+/// again, on this member or another. That can happen at any rebalance, so do not end the loop with `?`.
 #[must_use = "a delivery that is dropped without a verdict is delivered again"]
 pub struct Delivery {
     turn: Turn,
@@ -69,6 +74,13 @@ impl Delivery {
     #[must_use]
     pub fn span(&self) -> Span {
         self.span.as_deref().map_or_else(Span::none, Span::clone)
+    }
+
+    /// Finishes the turn with a handler's result, like [`finish`](Self::finish), and cannot fail. If the partition was
+    /// lost meanwhile, the records run again on its next owner.
+    pub fn complete<E: Into<BoxError>>(self, result: Result<(), E>) {
+        // The loss of the partition was logged, and the stream reports the consumer's own errors.
+        let _ = self.finish(result);
     }
 
     /// Marks all records of the turn as done.

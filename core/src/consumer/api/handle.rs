@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
+
+use futures::future::select;
 
 use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::state::StopReason;
@@ -89,6 +92,8 @@ impl Handle {
     /// resolves when the consumer has stopped. Its output is the number of turns that are still
     /// open: blocked inside a poll, or held as a [`Delivery`](crate::Delivery).
     ///
+    /// A [stream](crate::Deliveries) need not be polled meanwhile. The future of a `run` method must be.
+    ///
     /// Do not await it in a handler: it would wait for that handler's own turn until
     /// [`drain_within`](crate::ConsumerBuilder::drain_within) expires. Use
     /// [`request_shutdown`](Self::request_shutdown) there.
@@ -97,8 +102,11 @@ impl Handle {
     /// Cancel safe: the shutdown continues if the future is dropped.
     pub fn shutdown(&self) -> impl Future<Output = usize> + Send + use<> {
         self.request_shutdown();
-        let completion = Arc::clone(&self.completion);
-        async move { completion.wait_for_return().await.turns_open }
+        let (completion, engine) = (Arc::clone(&self.completion), Weak::clone(&self.engine));
+        async move {
+            select(pin!(completion.wait()), pin!(Engine::drive_shutdown(engine))).await;
+            completion.wait_for_return().await.turns_open
+        }
     }
 
     /// Retries a group that is [blocked](crate::Policy::Block) by a failed record, or by a record

@@ -14,6 +14,7 @@ mod status;
 mod stored_controls;
 mod stream;
 mod tenants;
+mod time_slice;
 mod workers;
 
 pub use builder::ConsumerBuilder;

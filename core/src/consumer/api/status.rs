@@ -24,10 +24,7 @@ impl Handle {
     #[must_use]
     pub fn health(&self) -> Health {
         match self.engine() {
-            Some(engine) => {
-                let now = engine.runtime.now();
-                engine.locked(|state| state.health(now))
-            }
+            Some(engine) => engine.health(),
             None => Health::of(vec![HealthProblem::Stopped { error: self.completion().error() }]),
         }
     }

@@ -1,10 +1,12 @@
 //! Consuming as a stream of turns.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -13,13 +15,11 @@ use futures::stream::{FusedStream, Stream};
 
 use super::delivery::Delivery;
 use super::handle::Handle;
-use crate::consumer::attempt::Panic;
+use super::time_slice::TimeSlice;
 use crate::consumer::driver::Driver;
-use crate::consumer::engine::{CloseOnDrop, Engine};
+use crate::consumer::engine::{CloseOnDrop, Engine, StreamDriver};
 use crate::consumer::report::Summary;
-use crate::consumer::worker::FutureSlab;
 use crate::executor::Turn;
-use crate::failure::panic_message;
 use crate::runtime::BoxFuture;
 use crate::{Error, ErrorKind};
 
@@ -34,31 +34,22 @@ use crate::{Error, ErrorKind};
 ///
 /// ```
 /// # use procession_core::*;
-/// # use futures::StreamExt;
-/// # async fn archive(_: &Turn) -> Result<(), std::io::Error> { Ok(()) }
+/// # async fn archive(_: Turn) -> Result<(), std::io::Error> { Ok(()) }
 /// # async fn f(builder: ConsumerBuilder) -> Result<(), Error> {
-/// // One at a time:
-/// let mut deliveries = builder.stream()?;
-/// while let Some(delivery) = deliveries.next().await {
-///     let delivery = delivery?;
-///     let result = archive(&delivery).await;
-///     delivery.finish(result)?;
-/// }
-/// # Ok(()) }
-/// # async fn g(builder: ConsumerBuilder) -> Result<(), Error> {
 /// use futures::TryStreamExt;
-/// // Sixty-four groups side by side, each in order:
-/// builder.concurrency(64).stream()?.try_for_each_concurrent(64, |delivery| async move {
-///     let result = archive(&delivery).await;
-///     delivery.finish(result)
+/// // Sixty-four groups at a time, each in order:
+/// builder.concurrency(64).stream()?.try_for_each_concurrent(None, |delivery| async move {
+///     delivery.run(archive).await;
+///     Ok(())
 /// }).await?;
 /// # Ok(()) }
 /// ```
 ///
 /// # Background work
 /// With a [`runtime`](crate::ConsumerBuilder::runtime), a separate task reads, claims and commits
-/// from the first poll. Without one, that work happens only when the stream is polled: a loop that
-/// polls once a minute commits once a minute. Finishing a delivery needs no poll. Nor does a
+/// from the first poll. Without one, that work happens while you await the stream, [`Delivery::run`],
+/// [`close`](Self::close) or [`Handle::shutdown`]. If it has to wait for five seconds, the consumer reports
+/// [`StreamNotPolled`](crate::Warning::StreamNotPolled). Finishing a delivery needs no poll. Nor does a
 /// handoff to another member in this process, which commits for this one.
 ///
 /// A stream that is not polled keeps its partitions, and their records wait.
@@ -72,7 +63,8 @@ use crate::{Error, ErrorKind};
 ///   group has one delivery at a time. `chunks(n)` waits indefinitely while fewer than `n` groups
 ///   are active. For several records of one group, use [`batch`](crate::ConsumerBuilder::batch).
 /// - `take(n)`, `next().now_or_never()` and a timeout around `next()` lose nothing, because a
-///   delivery exists only once it is yielded.
+///   delivery exists only once it is yielded. Use `by_ref().take(n)`, so that you can [`close`](Self::close) the stream.
+/// - The stream yields to other tasks every 10 ms or 512 deliveries, so `Pending` does not mean that no record is ready.
 /// - Combinators that drop items (`filter`, `skip`, `take_while`, `zip` with a shorter stream)
 ///   cause redelivery. Call `ack` on the deliveries to ignore instead.
 /// - `collect`, and a `fold` that does not finish its deliveries, deadlock once they hold
@@ -84,40 +76,45 @@ use crate::{Error, ErrorKind};
 /// order, whichever tasks handle them.
 ///
 /// # Cancel safety
-/// Dropping a pending `next()` loses nothing. Dropping the stream loses no records, but acts like a
-/// crash: nothing more is committed, outstanding deliveries fail with `Closed`, and uncommitted
-/// records run again. To stop cleanly, call [`Handle::shutdown`] and poll until `None`.
+/// Dropping a pending `next()` loses nothing. Dropping the stream loses no records, but nothing more is committed:
+/// outstanding deliveries fail with `Closed`, and uncommitted records run again. To stop cleanly, call
+/// [`close`](Self::close), or call [`Handle::request_shutdown`] and poll until `None`.
 #[must_use = "streams do nothing unless polled"]
 pub struct Deliveries {
     /// `None` once the consumer has stopped, so that the stream does not keep the logs open.
     guard: Option<CloseOnDrop>,
-    work: DriverTask,
+    driver: Arc<StreamDriver>,
+    /// Nothing is sent: the driver drops the sender after the engine.
+    driver_ended: oneshot::Receiver<()>,
+    outcome: Option<Result<Summary, Error>>,
     handle: Handle,
+    slice: TimeSlice,
     /// Empty but for a moment: kept for its allocation.
     next: Vec<Turn>,
     over: bool,
 }
 
-/// Polls of the driver in one poll of the stream, so that deliveries come in between.
-const POLLS_MAX: usize = 16;
-
-/// Where the driver is polled.
-enum DriverTask {
-    /// Not started.
-    Idle(Option<Driver>),
-    /// This stream, whenever the loop was woken and not at every poll.
-    Inline(FutureSlab<BoxFuture<'static, Result<Summary, Error>>, ()>),
-    /// A task of the runtime. Nothing is sent: it drops the sender after the engine.
-    Task(oneshot::Receiver<()>),
-    /// The consumer has stopped with this result.
-    Ended(Result<Summary, Error>),
-}
-
 impl Deliveries {
     pub(crate) fn new(guard: CloseOnDrop, driver: Driver) -> Self {
-        guard.0.set_workers(1);
-        let (handle, work) = (Handle::new(&guard.0), DriverTask::Idle(Some(driver)));
-        Self { guard: Some(guard), work, handle, next: Vec::new(), over: false }
+        let (engine, (alive, driver_ended)) = (&guard.0, oneshot::channel());
+        engine.set_workers(1);
+        let run = driver.run().map(drop).boxed();
+        let future = if engine.options().is_inline() {
+            run.map(move |()| drop(alive)).boxed()
+        } else {
+            let engine = Arc::clone(engine);
+            async move { spawn(&engine, run, alive) }.boxed()
+        };
+        Self {
+            driver: engine.set_stream_driver(future),
+            driver_ended,
+            outcome: None,
+            handle: Handle::new(engine),
+            slice: TimeSlice::new(engine.options().concurrency),
+            guard: Some(guard),
+            next: Vec::new(),
+            over: false,
+        }
     }
 
     /// Returns a handle to inspect or shut down the consumer from any thread.
@@ -126,88 +123,66 @@ impl Deliveries {
         self.handle.clone()
     }
 
+    /// Shuts the consumer down: waits for outstanding deliveries, commits, and leaves the subscription. Call it when
+    /// you leave the loop before the stream has ended.
+    ///
+    /// Finish or drop the deliveries that this task holds first. Otherwise it waits for them until
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within) expires.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # use futures::{StreamExt, TryStreamExt};
+    /// # async fn archive(_: Turn) -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn f(builder: ConsumerBuilder) -> Result<(), Error> {
+    /// let mut deliveries = builder.stream()?;
+    /// let mut first = deliveries.by_ref().take(100);
+    /// while let Some(delivery) = first.try_next().await? {
+    ///     delivery.run(archive).await;
+    /// }
+    /// deliveries.close().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the stream.
+    ///
+    /// # Errors
+    /// As [`Consumer::run`](crate::Consumer::run), also if the stream has already yielded that error.
+    pub async fn close(mut self) -> Result<Summary, Error> {
+        self.handle.request_shutdown();
+        poll_fn(|cx| self.poll_stopped(cx)).await
+    }
+
     /// Does the [background work](Self#background-work) without taking a turn, for a caller that has no room for
     /// one. Ready with the consumer's result once it has stopped.
     pub fn poll_stopped(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
         if let Some(CloseOnDrop(engine)) = &self.guard {
             engine.set_waker(0, cx.waker());
-            if let Err(panic) = self.work.poll(engine, cx) {
+            if engine.options().is_inline() {
+                self.driver.register_stream(cx.waker());
+            }
+            if let Some(panic) = engine.drive_stream() {
                 // The stream is over, and the panic comes out of its poll as it would out of a run.
                 self.over = true;
-                let hint = format!("the consumer panicked: {}", panic_message(&*panic));
-                // The error is logged; the caller gets the panic.
-                let _ = engine.close(Err(engine.config.error(ErrorKind::Unknown).with_hint(hint)));
                 resume_unwind(panic)
             }
             // Closing the engine wakes this stream.
             let Some(outcome) = engine.outcome() else { return Poll::Pending };
-            if let DriverTask::Task(ended) = &mut self.work {
-                let _ = ready!(ended.poll_unpin(&mut Context::from_waker(cx.waker())));
-            }
-            (self.work, self.guard) = (DriverTask::Ended(outcome), None);
+            self.driver.clear();
+            let _ = ready!(self.driver_ended.poll_unpin(&mut Context::from_waker(cx.waker())));
+            (self.outcome, self.guard) = (Some(outcome), None);
         }
-        match &self.work {
-            DriverTask::Ended(outcome) => Poll::Ready(outcome.clone()),
-            _ => Poll::Pending,
-        }
+        self.outcome.clone().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The next delivery. If there is none, the stream is woken when that changes.
     #[inline]
-    fn deliver(&mut self) -> Option<Delivery> {
+    fn deliver(&mut self, now: Instant) -> Option<Delivery> {
         let CloseOnDrop(engine) = self.guard.as_ref()?;
-        engine.deliver(&mut self.next);
-        Some(Delivery::new(self.next.pop()?, Arc::clone(engine)))
-    }
-}
-
-impl DriverTask {
-    /// Starts the driver, and polls it unless it has a task. Fails if it has panicked.
-    fn poll(&mut self, engine: &Arc<Engine>, cx: &Context<'_>) -> Result<(), Panic> {
-        self.begin(engine)?;
-        let Self::Inline(slab) = self else { return Ok(()) };
-        slab.register(cx.waker());
-        // Further self-wakes wait for the next poll.
-        for _ in 0..POLLS_MAX {
-            match slab.poll_woken() {
-                None => break,
-                Some(Some(((), Err(panic)))) => return Err(panic),
-                Some(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn begin(&mut self, engine: &Arc<Engine>) -> Result<(), Panic> {
-        let Self::Idle(driver) = self else { return Ok(()) };
-        let Some(driver) = driver.take() else { return Ok(()) };
-        let task: BoxFuture<'static, Result<Summary, Error>> = Box::pin(driver.run());
-        if engine.options().runtime.is_none() {
-            let mut slab = FutureSlab::new(1);
-            let ended = slab.start(task, ());
-            *self = Self::Inline(slab);
-            return ended.map_or(Ok(()), |((), output)| output.map(drop));
-        }
-        let (alive, ended) = oneshot::channel();
-        *self = Self::Task(ended);
-        // Created outside the task, because a runtime that has shut down drops it without a poll.
-        let ends = CloseWithTask(Arc::clone(engine));
-        let task = async move {
-            let closed = Box::pin(ends.0.completion.wait());
-            // Dropping the stream closes the engine, which ends the driver.
-            select(task, closed).await;
-        };
-        engine.runtime.spawn(Box::pin(task.map(move |()| drop(alive))));
-        Ok(())
-    }
-
-    /// Whether the driver has started and needs no poll from the stream.
-    fn is_waiting(&self) -> bool {
-        match self {
-            Self::Idle(_) | Self::Ended(_) => false,
-            Self::Inline(slab) => !slab.is_woken(0),
-            Self::Task(_) => true,
-        }
+        engine.deliver(&mut self.next, now);
+        let turn = self.next.pop()?;
+        self.slice.delivered(now);
+        Some(Delivery::new(turn, Arc::clone(engine)))
     }
 }
 
@@ -219,17 +194,32 @@ impl Stream for Deliveries {
         if this.over {
             return Poll::Ready(None);
         }
-        // A poll that yields a delivery needs no wake-up, so wakers are registered only after this attempt.
-        if this.work.is_waiting()
-            && let Some(delivery) = this.deliver()
-        {
-            return Poll::Ready(Some(Ok(delivery)));
+        let mut must_yield = false;
+        if let Some(CloseOnDrop(engine)) = &this.guard {
+            let now = engine.runtime.now();
+            must_yield = this.slice.must_yield(now, || engine.deliveries());
+            // A poll that yields a delivery needs no wake-up, so wakers are registered only after this attempt.
+            if !must_yield
+                && !this.driver.is_woken()
+                && let Some(delivery) = this.deliver(now)
+            {
+                return Poll::Ready(Some(Ok(delivery)));
+            }
         }
         if let Poll::Ready(outcome) = this.poll_stopped(cx) {
             this.over = true;
             return Poll::Ready(outcome.err().map(Err));
         }
-        this.deliver().map_or(Poll::Pending, |delivery| Poll::Ready(Some(Ok(delivery))))
+        if must_yield {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let now = this.guard.as_ref().map(|guard| guard.0.runtime.now());
+        let Some(delivery) = now.and_then(|now| this.deliver(now)) else {
+            this.slice.found_none();
+            return Poll::Pending;
+        };
+        Poll::Ready(Some(Ok(delivery)))
     }
 }
 
@@ -244,6 +234,18 @@ impl fmt::Debug for Deliveries {
         let subscription = self.handle.subscription();
         f.debug_struct("Deliveries").field("subscription", &subscription).finish_non_exhaustive()
     }
+}
+
+/// Runs the driver as a task of the runtime.
+fn spawn(engine: &Arc<Engine>, driver: BoxFuture<'static, ()>, alive: oneshot::Sender<()>) {
+    // Created outside the task, because a runtime that has shut down drops it without a poll.
+    let ends = CloseWithTask(Arc::clone(engine));
+    let task = async move {
+        let closed = Box::pin(ends.0.completion.wait());
+        // Dropping the stream closes the engine, which ends the driver.
+        select(driver, closed).await;
+    };
+    engine.runtime.spawn(Box::pin(task.map(move |()| drop(alive))));
 }
 
 /// Closes the engine when the task of the driver is gone, ended or not.

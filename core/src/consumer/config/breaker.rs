@@ -8,8 +8,8 @@ use crate::executor::{CircuitRules, Timeline};
 ///
 /// | State | Turns | Transient failures | Ends when |
 /// |---|---|---|---|
-/// | Closed | Run normally | Count as attempts | Groups with a newly failing record outnumber successful turns by [`min_groups`](Self::min_groups), or a handler returns [`Failure::unavailable`](crate::Failure::unavailable) |
-/// | Open | One probe per [`probe_every`](Self::probe_every), and two more for each success | Do not count | As many turns as the concurrency have succeeded, none is waiting, or successes span 5 seconds |
+/// | Closed | Run normally | Count as attempts | Groups with a newly failing record outnumber successful turns by [`min_groups`](Self::min_groups), that many first attempts in a row fail, or a handler returns [`Failure::unavailable`](crate::Failure::unavailable) |
+/// | Open | One probe per [`probe_every`](Self::probe_every), and two more for each success | Do not count | As many turns as the concurrency have succeeded, none is waiting, only failed records wait after `min_groups` new ones have succeeded, or successes span 5 seconds |
 ///
 /// Probes prefer the newest records that have not failed, so older bad records delay a healthy group by
 /// a few probe intervals for each partition. Only the first failure of a record can open the breaker. A few bad records
@@ -50,8 +50,7 @@ use crate::executor::{CircuitRules, Timeline};
 /// - Ten bad records in a row look like an outage. They reach the policy only after other records succeed. If there are
 ///   no others, `until_end` does not end.
 /// - While a breaker is open, a few healthy keys among very many failing ones wait until a probe finds them.
-/// - With the `Slots` executor, a key that waits for the breaker or is paused keeps its slot, so the keys that share
-///   the slot wait too.
+/// - With the `Slots` executor, a batch of the maximum size in which every record fails waits like an outage.
 /// - If fewer than ten keys of a tenant fail and none succeeds, and `give_up_after` is set with long retries, its
 ///   breaker opens after 20 s. Only the failing keys are then given up.
 /// - After a tenant was given up, its newer records and redrives are probes. Once it has had none for a while, the time

@@ -20,7 +20,7 @@ use crate::observe::Observing;
 use crate::output::TransactionalStore;
 use crate::overflow::Overflow;
 use crate::runtime::{BoxFuture, Runtime};
-use crate::store::Fence;
+use crate::store::{Fence, OffsetStore};
 use crate::types::{
     Budget, Filter, GroupKey, IsolatedProgress, KeyExtractor, LogUuid, Offset, Partition, Progress,
     TenantRule, Timestamp,
@@ -127,6 +127,12 @@ pub(crate) struct Options {
     pub(crate) abandons_letters: bool,
     /// Enables the crash guard under any policy; for tests.
     pub(crate) guarded: bool,
+    /// The runtime supplies only the clock; for tests.
+    pub(crate) spawns_nothing: bool,
+    /// The store that `ConsumerBuilder::store` has replaced.
+    pub(crate) replaced_store: Option<Arc<dyn OffsetStore>>,
+    /// Set at the build: the settings that a custom executor ignores, each with its remedy.
+    pub(crate) ignored: Vec<(&'static str, &'static str)>,
 }
 
 impl Default for Options {
@@ -183,11 +189,19 @@ impl Default for Options {
             seed: None,
             abandons_letters: false,
             guarded: false,
+            spawns_nothing: false,
+            replaced_store: None,
+            ignored: Vec::new(),
         }
     }
 }
 
 impl Options {
+    /// Whether the consumer runs inside its caller's future.
+    pub(crate) fn is_inline(&self) -> bool {
+        self.runtime.is_none() || self.spawns_nothing
+    }
+
     /// Whether the crash guard is enabled. It is of no use if every policy stops the consumer.
     /// `abandon_letters` needs it too, to commit the marks without the abandoned logs.
     pub(crate) fn guards(&self) -> bool {

@@ -8,6 +8,7 @@ use super::policy::Action;
 use crate::dead_letter::{ControlRecord, Renames};
 use crate::failure::Class;
 use crate::log::Log;
+use crate::store::Key;
 use crate::types::{
     AbsentKey, Budget, Filter, KeyExtractor, LETTER_HEADER, LogId, LogUuid, PartitionId, Record,
     Stored,
@@ -90,6 +91,12 @@ impl Config {
     /// The name of this member.
     pub(crate) fn member(&self) -> &str {
         self.options.member_name.as_deref().unwrap_or_default()
+    }
+
+    /// The key of a partition's progress.
+    pub(crate) fn store_key(&self, partition: PartitionId) -> Key {
+        let (subscription, log) = (Arc::clone(&self.subscription), self.log_uuid(partition));
+        Key { subscription, log, partition: partition.partition }
     }
 
     /// What happens to a record whose failure of this class is not retried.

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
@@ -31,6 +31,8 @@ use crate::{Error, ErrorKind};
 /// Claims that complete within this time of the first start together, and share the budget from the
 /// beginning. A slower claim does not delay the others further.
 pub(super) const BATCH_WITHIN: Duration = Duration::from_secs(1);
+/// A claim does not wait longer for a store that it reads only for a warning.
+const REPLACED_STORE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
     let (name, logs) = (&engine.config.subscription, &engine.options().guest_of);
@@ -86,6 +88,7 @@ pub(super) async fn claim(
                 let hint = "`OffsetStore::claim` returned no progress although it was given a start offset";
                 return Err(error(ErrorKind::Unsupported).with_hint(hint));
             }
+            report_progress_left_behind(&engine, partition, &key).await;
             earliest = offset_at(Position::Earliest).await?;
             let chosen = engine.locked(|state| state.assignment().start_of(partition));
             start = Some(chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?);
@@ -186,6 +189,17 @@ pub(super) async fn claim(
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
         floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;
+    }
+}
+
+/// The store has no progress for the partition. Warns if the one that it has replaced does.
+async fn report_progress_left_behind(engine: &Engine, partition: PartitionId, key: &Key) {
+    let Some(replaced) = &engine.options().replaced_store else { return };
+    let timeout = pin!(sleep(engine, REPLACED_STORE_WITHIN));
+    if let Either::Left((Ok(Some(progress)), _)) = select(replaced.read(key), timeout).await
+        && progress.end() > Offset::ZERO
+    {
+        engine.warn(&Warning::ProgressLeftBehind { partition, next: progress.next });
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, join, join_all, select};
@@ -17,7 +16,6 @@ use crate::executor::Scope;
 use crate::inspect::Unfinished;
 use crate::log::{Chunk, Log, Position, Want};
 use crate::membership::MemberStatus;
-use crate::store::Key;
 use crate::types::{Budget, GroupKey, LogId, Offset, PartitionId, Progress, Stored};
 
 /// A status does not wait longer for the ends of a log, or for the members.
@@ -130,7 +128,7 @@ async fn read_first_letter(engine: &Engine, group: &mut GroupStatus) -> Result<(
         return Ok(());
     };
     let (log, origin) =
-        (&engine.config.dead_letter_logs[info.log], store_key(engine, scope.partition));
+        (&engine.config.dead_letter_logs[info.log], engine.config.store_key(scope.partition));
     let mut from = *info.span.start();
     while info.span.contains(&from) {
         let want = Want { partition: info.partition, from, max: LETTERS_READ };
@@ -171,7 +169,7 @@ async fn search(
     let (scope, is_owned) = (Scope::new(partition, key.clone()), read.is_some());
     let progress = match read {
         Some(progress) => Some(progress),
-        None => overflow::read(engine, &store_key(engine, partition))
+        None => overflow::read(engine, &engine.config.store_key(partition))
             .await
             .ok()
             .map(|it| it.unwrap_or_default().of_group(Some(key), engine.options().tenant.as_ref())),
@@ -217,10 +215,4 @@ async fn search(
     };
     let head = found.head.map(|stored| HeadRecord::of(stored, now.1));
     Ok(GroupStatus { head, records: found.records, waits_for: cause.map(Box::new), ..status })
-}
-
-fn store_key(engine: &Engine, partition: PartitionId) -> Key {
-    let (subscription, log) =
-        (Arc::clone(&engine.config.subscription), engine.config.log_uuid(partition));
-    Key { subscription, log, partition: partition.partition }
 }

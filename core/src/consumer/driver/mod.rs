@@ -37,8 +37,8 @@ use futures::future::{Either, select, try_join_all};
 use self::growth::KnownPartitions;
 use self::wait::{changed_before, sleep_until, unless_stopping};
 use super::engine::Engine;
-use super::report::Summary;
-use super::state::SLOW_AFTER;
+use super::report::{Summary, Warning};
+use super::state::{SLOW_AFTER, WINDOW_CHECK_EVERY};
 use crate::Error;
 use crate::log::Position;
 use crate::membership::{Membership, Seat, Subscription};
@@ -85,6 +85,7 @@ impl Driver {
                     dead_letter::run(engine),
                     watchdog_loop(engine),
                     slow_turns_loop(engine),
+                    full_windows_loop(engine),
                     suspect_lease_loop(engine),
                     shutdown::stop_at_end(engine, &*seat),
                     async { engine.fail(seat.drive().await) },
@@ -103,6 +104,9 @@ impl Driver {
     async fn join(&self, known: &KnownPartitions) -> Result<Option<Arc<dyn Seat>>, Error> {
         let engine = &self.engine;
         dead_letter::check_cleanup(engine)?;
+        for &(setting, remedy) in &engine.options().ignored {
+            engine.warn(&Warning::SettingIgnored { setting, remedy });
+        }
         let resolve = async {
             controls::load_at_start(engine).await?;
             known.load(engine).await;
@@ -155,6 +159,13 @@ async fn watchdog_loop(engine: &Engine) {
 async fn slow_turns_loop(engine: &Engine) {
     if engine.options().turn_timeout.is_none_or(|limit| limit > SLOW_AFTER) {
         report_loop(engine, SLOW_AFTER, Engine::report_slow_turns).await;
+    }
+}
+
+/// Reports the groups that keep a custom executor from reading. The default executor finds them itself.
+async fn full_windows_loop(engine: &Engine) {
+    if engine.locked(|state| state.has_custom_executor()) {
+        report_loop(engine, WINDOW_CHECK_EVERY, Engine::report_full_windows).await;
     }
 }
 

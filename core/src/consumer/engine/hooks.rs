@@ -40,6 +40,8 @@ impl Engine {
             Warning::IsolationFull { .. } => admit(4),
             Warning::TurnSlow { .. } => admit(5),
             Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. } => admit(6),
+            Warning::DeliveryDropped { .. } => admit(7),
+            Warning::EndWaits { .. } => admit(8),
             _ => Some(0),
         };
         let fields = WarningFields::of(warning);

@@ -10,10 +10,12 @@ mod ownership;
 mod shutdown;
 mod sources;
 mod status;
+mod stream_driver;
 mod turns;
 mod watchdog;
 
 pub(crate) use shutdown::{CloseOnDrop, Completion};
+pub(crate) use stream_driver::StreamDriver;
 
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -68,11 +70,13 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 7]>,
+    log_limiters: Mutex<[LogLimiter; 9]>,
     retry_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
     rates: Mutex<Rates>,
     watchdog: Watchdog,
+    stream_driver: OnceLock<Arc<StreamDriver>>,
+    is_blocking_reported: AtomicBool,
 }
 
 #[derive(Default)]
@@ -134,6 +138,8 @@ impl Engine {
             rates: Mutex::new(Rates::new()),
             excluded_time: ExcludedTime::default(),
             watchdog: Watchdog::default(),
+            stream_driver: OnceLock::new(),
+            is_blocking_reported: AtomicBool::new(false),
         }
     }
 
@@ -241,6 +247,9 @@ impl Engine {
         for worker in self.workers() {
             worker.idle.store(false, Ordering::SeqCst);
             worker.waker.wake();
+        }
+        if let Some(driver) = self.stream_driver() {
+            driver.wake_turns();
         }
     }
 }

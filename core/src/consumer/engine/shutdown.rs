@@ -7,7 +7,7 @@ use std::thread;
 use super::Engine;
 use crate::Error;
 use crate::consumer::attempt::error_chain;
-use crate::consumer::report::Summary;
+use crate::consumer::report::{Summary, Warning};
 use crate::consumer::state::Effects;
 use crate::signal::{Seen, Signal};
 use crate::sync::atomic::AtomicBool;
@@ -150,19 +150,29 @@ impl Drop for InRun {
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        if self.0.is_closed() {
-            return;
+        if !self.0.is_closed() {
+            self.report();
+            // There is no caller to return the outcome to; `close` logs it.
+            let _ = self.0.close(Ok(()));
         }
+        if let Some(driver) = self.0.stream_driver() {
+            driver.clear();
+        }
+    }
+}
+
+impl CloseOnDrop {
+    fn report(&self) {
         let (subscription, started) = (&*self.0.config.subscription, !self.0.workers().is_empty());
         if started && thread::panicking() {
             tracing::error!(subscription, "consumer stopped by a panic in its task");
+        } else if let records @ 1.. = self.0.locked(|state| state.uncommitted_records()) {
+            self.0.warn(&Warning::ConsumerDropped { records });
         } else if started {
             tracing::warn!(
                 subscription,
                 "consumer dropped without a shutdown; uncommitted records will be redelivered"
             );
         }
-        // There is no caller to return the outcome to; `close` logs it.
-        let _ = self.0.close(Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 //! The calls of a handle that describe the consumer.
 
 use super::Engine;
-use crate::consumer::report::Status;
+use crate::consumer::report::{Health, Status};
 use crate::consumer::state::{Now, TOP_GROUPS};
 use crate::membership::MemberStatus;
 use crate::runtime::BoxFuture;
@@ -13,7 +13,13 @@ impl Engine {
     pub(crate) fn status(&self) -> Status {
         let now = self.now();
         let hottest = lock(&self.rates).top(TOP_GROUPS, now.0);
-        self.locked(|state| state.status(hottest, now))
+        let status = self.locked(|state| state.status(hottest, now));
+        Status { health: self.excuse_busy_stream(status.health, now.0), ..status }
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let now = self.runtime.now();
+        self.excuse_busy_stream(self.locked(|state| state.health(now)), now)
     }
 
     /// Asks for the members outside the lock. `None` without a seat.

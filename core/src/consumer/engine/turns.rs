@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use super::Engine;
 use crate::consumer::attempt::{Ended, Panic, Running, error_chain, failure_of};
+use crate::consumer::report::Warning;
 use crate::consumer::span;
 use crate::consumer::state::Blame;
 use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
 use crate::runtime::later;
+use crate::sync::atomic::Ordering;
 
 /// Keeps a handler that always postpones from running without pause.
 const POSTPONE_MIN: Duration = Duration::from_millis(1);
@@ -41,14 +43,26 @@ impl Engine {
 
     /// Puts the next turn for a stream into the empty `buffer`. If there is none, it returns false, and the stream is
     /// woken when that changes.
-    pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>) -> bool {
-        let now = self.runtime.now();
+    pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>, now: Instant) -> bool {
         self.recount_partitions(now);
         self.update(|state, effects| {
             state.deliver(buffer, now, effects);
             self.workers()[0].set_idle(buffer.is_empty());
             !buffer.is_empty()
         })
+    }
+
+    /// The unfinished deliveries of a stream.
+    pub(crate) fn deliveries(&self) -> usize {
+        self.locked(|state| state.lifecycle().holders())
+    }
+
+    /// Reports the first handler that keeps blocking its thread, unless turns are meant to be serial.
+    pub(crate) fn report_blocking(&self, for_how_long: Duration) {
+        if self.options().concurrency > 1 && !self.is_blocking_reported.swap(true, Ordering::SeqCst)
+        {
+            self.warn(&Warning::HandlerBlocks { for_how_long });
+        }
     }
 
     /// The outcome of a turn whose handler returned or panicked.
@@ -203,5 +217,11 @@ impl Engine {
             self.watchdog.check(self.runtime.now(), self.options().turn_timeout?);
         warnings.iter().for_each(|warning| self.warn(warning));
         next
+    }
+
+    /// Reports the groups that keep a custom executor from reading, and returns when to check again.
+    pub(crate) fn report_full_windows(&self) -> Option<Instant> {
+        let now = self.runtime.now();
+        self.update(|state, effects| state.check_windows(now, effects))
     }
 }

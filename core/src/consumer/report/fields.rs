@@ -33,6 +33,20 @@ impl<'a> WarningFields<'a> {
             Warning::LeaseLost { group, offset, .. } => of_record("lease_lost", group, offset),
             Warning::ReplaySkipped { offset, .. } => at("replay_skipped", offset),
             Warning::EventIdReused { offset, .. } => at("event_id_reused", offset),
+            Warning::DeliveryDropped { group, offset, .. } => {
+                of_record("delivery_dropped", group, offset)
+            }
+            Warning::PartitionWaits { group, offset, .. } => {
+                of_record("partition_waits", group, offset)
+            }
+            Warning::EndWaits { group, tenant } => {
+                Self { tenant: tenant.as_ref(), ..of_group("end_waits", group.as_ref()) }
+            }
+            Warning::ProgressLeftBehind { next, .. } => at("progress_left_behind", next),
+            Warning::ConsumerDropped { .. } => plain("consumer_dropped"),
+            Warning::StreamNotPolled { .. } => plain("stream_not_polled"),
+            Warning::HandlerBlocks { .. } => plain("handler_blocks"),
+            Warning::SettingIgnored { .. } => plain("setting_ignored"),
             Warning::NoWorkers => plain("no_workers"),
             Warning::GroupParked { group, offset, .. } => of_record("group_parked", group, offset),
             Warning::GroupIsolated { group, offset, .. } => {

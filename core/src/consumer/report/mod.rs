@@ -5,6 +5,7 @@ mod seek;
 mod status;
 mod summary;
 mod warning;
+mod warning_text;
 
 pub(crate) use fields::WarningFields;
 pub use seek::{NotMoved, PartitionMove, SeekReport};

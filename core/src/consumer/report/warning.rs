@@ -1,13 +1,10 @@
 //! Conditions that need attention but do not stop the consumer.
 
-use std::fmt;
 use std::time::Duration;
 
+use super::status::GroupCondition;
 use crate::executor::BarrierWait;
 use crate::types::{GroupKey, Offset, PartitionId};
-
-/// What helps if more groups lag than can be isolated.
-pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or add what is not set yet: `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
 
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
@@ -15,8 +12,8 @@ pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget
 /// `partition`, `offset`, `group`, `tenant` and `attempts` where they apply.
 /// It also has `log` if the subscription reads several logs.
 ///
-/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `IsolationFull`, `TurnSlow`, isolations and rejoins are each logged at
-/// most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
+/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `IsolationFull`, `TurnSlow`, `DeliveryDropped`, `EndWaits`, isolations
+/// and rejoins are each logged at most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
 /// `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -602,6 +599,94 @@ pub enum Warning {
         /// An estimate of the memory.
         bytes: u64,
     },
+    /// A [delivery](crate::Delivery) was dropped without a result, so it is delivered again. Reported at the first drop
+    /// of a record.
+    ///
+    /// Remedy: Use `Delivery::run`, or call `complete` on every path. Look for a `?` or a panic in the loop.
+    #[non_exhaustive]
+    DeliveryDropped {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset of the turn's first record.
+        offset: Offset,
+        /// The group, if the record has a key.
+        group: Option<GroupKey>,
+    },
+    /// The stream or the consumer's future was dropped before its finished records were committed, so they run again.
+    ///
+    /// Remedy: Await `Deliveries::close` or `Handle::shutdown` first.
+    #[non_exhaustive]
+    ConsumerDropped {
+        /// The records that have finished since the last commit that the store confirmed.
+        records: u64,
+    },
+    /// A stream without a runtime had work for five seconds and was not polled, which delays commits and handoffs.
+    /// Reported once, at its next poll.
+    ///
+    /// Remedy: Handle deliveries with `Delivery::run`, or set `runtime`.
+    #[non_exhaustive]
+    StreamNotPolled {
+        /// How long the work waited.
+        for_how_long: Duration,
+    },
+    /// An async handler has repeatedly blocked its thread for 10 ms or more, so the turns on that thread run one at a
+    /// time. Reported once.
+    ///
+    /// Remedy: Use `run_blocking`, or move the blocking call to a thread pool.
+    #[non_exhaustive]
+    HandlerBlocks {
+        /// How long it last blocked.
+        for_how_long: Duration,
+    },
+    /// `Slots` or another custom executor reads no more of a partition until a key continues. Reported after five seconds
+    /// if the key is paused or blocked, after two minutes if its turn hangs, and otherwise after one.
+    ///
+    /// Remedy: Resume the key, fix its failure or skip its record. With the default executor, other keys do not wait.
+    #[non_exhaustive]
+    PartitionWaits {
+        /// The partition.
+        partition: PartitionId,
+        /// The group's first unfinished record.
+        offset: Offset,
+        /// The group, if the record has a key.
+        group: Option<GroupKey>,
+        /// What the group is doing.
+        state: GroupCondition,
+    },
+    /// A key or a tenant is paused, so [`until_end`](crate::ConsumerBuilder::until_end) does not end while it has
+    /// records.
+    ///
+    /// Remedy: Resume it, or shut the consumer down when the other records are finished.
+    #[non_exhaustive]
+    EndWaits {
+        /// The paused key.
+        group: Option<GroupKey>,
+        /// Or the paused tenant.
+        tenant: Option<GroupKey>,
+    },
+    /// A setting of the builder does not apply to a custom [`executor`](crate::ConsumerBuilder::executor). Reported at
+    /// start.
+    ///
+    /// Remedy: Follow the advice in the warning.
+    #[non_exhaustive]
+    SettingIgnored {
+        /// The builder's method.
+        setting: &'static str,
+        /// What to do instead.
+        remedy: &'static str,
+    },
+    /// A custom [`store`](crate::ConsumerBuilder::store) has no progress for a partition, but the log's own store has.
+    /// The partition starts as in a new subscription.
+    ///
+    /// Remedy: Unless you want that, seek to the offset in the warning. Next time, call `SubscriptionOffsets::copy_to`
+    /// before the first run.
+    #[non_exhaustive]
+    ProgressLeftBehind {
+        /// The partition.
+        partition: PartitionId,
+        /// The committed offset in the log's own store.
+        next: Offset,
+    },
 }
 
 impl Warning {
@@ -638,6 +723,9 @@ impl Warning {
             | Self::KeepsFailing { partition, .. }
             | Self::Failed { partition, .. }
             | Self::TurnSlow { partition, .. }
+            | Self::DeliveryDropped { partition, .. }
+            | Self::PartitionWaits { partition, .. }
+            | Self::ProgressLeftBehind { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::DeadLetterRetention { .. }
@@ -650,6 +738,11 @@ impl Warning {
             | Self::ControlsUnread { .. }
             | Self::MemberWaits { .. }
             | Self::NoWorkers
+            | Self::ConsumerDropped { .. }
+            | Self::StreamNotPolled { .. }
+            | Self::HandlerBlocks { .. }
+            | Self::EndWaits { .. }
+            | Self::SettingIgnored { .. }
             | Self::NothingAssigned
             | Self::PartitionsUnread { .. }
             | Self::LogRemoved { .. }
@@ -657,307 +750,6 @@ impl Warning {
             | Self::CircuitOpened { .. }
             | Self::CatchUpWaits { .. }
             | Self::LettersRefused { .. } => None,
-        }
-    }
-}
-
-fn describe_limits(retain_for: Option<Duration>, retain_bytes: Option<u64>) -> String {
-    let time = retain_for.map(|time| format!("{time:?}"));
-    let size = retain_bytes.map(|bytes| format!("{bytes} bytes"));
-    time.into_iter().chain(size).collect::<Vec<_>>().join(", ")
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::KeysNearlyUnique { records, keys } => write!(
-                f,
-                "about {keys} different keys in {records} records: only records with equal \
-                 keys are ordered; check that the key contains only the entity's id"
-            ),
-            Self::GroupDominates { group, records, of_group } => write!(
-                f,
-                "key \"{group}\" has at least {of_group} of {records} records: a key \
-                 runs one turn at a time, so more concurrency will not help; use a finer key \
-                 or `batch`"
-            ),
-            Self::LogRemoved { log } => write!(
-                f,
-                "log \"{log}\" was deleted or can no longer be read as a source; its unfinished and parked \
-                 records will not run; continuing with the other logs"
-            ),
-            Self::PartitionsChanged { log, from, to, ordered } => {
-                write!(
-                    f,
-                    "log \"{log}\" has changed from {from} to {to} partitions, so keys have moved: "
-                )?;
-                f.write_str(if *ordered {
-                    "their new records wait at a barrier until the older ones are finished"
-                } else {
-                    "their new records can overtake older ones that are unfinished or parked; to keep the \
-                     order, stop the producers and drain the subscription before such a change, or use a barrier"
-                })
-            }
-            Self::BarrierWaits { partition, group, offset, barrier, groups, for_how_long } => {
-                write!(
-                    f,
-                    "partition {partition}: after a resize, {} has waited at offset {offset} for {for_how_long:.0?}, \
-                 behind {barrier}; keys that wait for that partition: {groups}; {}",
-                    GroupName(group),
-                    if barrier.parked {
-                        "redrive or discard the key"
-                    } else {
-                        "check why it does not advance"
-                    }
-                )
-            }
-            Self::BarrierUnavailable { partition, error } => {
-                write!(
-                    f,
-                    "partition {partition}: cannot check the barriers of a resize, retrying: {error}"
-                )
-            }
-            Self::ReplaySkipped { partition, offset } => write!(
-                f,
-                "partition {partition}: the inbox skips records that it has already applied, such as offset {offset}; \
-                 that is expected after a crash; to apply records again, seek with `Inbox::seek` or call `Inbox::forget`"
-            ),
-            Self::EventIdReused { partition, offset } => write!(
-                f,
-                "partition {partition}: the inbox skipped offset {offset}, because it has applied an event with the same \
-                 id and another key; give each event its own id, and do not copy the event id header to derived records"
-            ),
-            Self::NoWorkers => f.write_str(
-                "no worker is connected, so no turn runs; start a worker with the lease server's folder",
-            ),
-            Self::LeaseLost { partition, offset, worker, cause, .. } => write!(
-                f,
-                "partition {partition}: worker {worker} lost its lease on offset {offset}: {cause}"
-            ),
-            Self::PartitionsUnread { partitions, why } => {
-                write!(f, "{} partitions are not being read: {why}", partitions.len())
-            }
-            Self::NothingAssigned => f.write_str(
-                "this member has no partitions: there are more members than partitions; it \
-                 stays on standby",
-            ),
-            Self::BacklogSkipped { partition, from, to } => write!(
-                f,
-                "partition {partition}: no committed offset; starting at offset {to}, which skips \
-                 offsets {from}..{to}; if the subscription is not new, its offsets expired or were \
-                 deleted: reset them to process these records"
-            ),
-            Self::CommitFailed { error } => write!(f, "cannot commit progress, retrying: {error}"),
-            Self::GroupParked { partition, offset, group } => write!(
-                f,
-                "partition {partition}: {} is parked from offset {offset}, because waiting keys fill the \
-                 partition; redrive it when the failure is fixed",
-                GroupName(group)
-            ),
-            Self::GroupHot { partition, group, arrivals_per_second, service_time } => write!(
-                f,
-                "partition {partition}: {} is hot: {arrivals_per_second} records arrive per second, and each \
-                 takes {service_time:?}; use a finer key, `batch` or a faster handler",
-                GroupName(group)
-            ),
-            Self::GroupIsolated { partition, group, offset, records, service_time } => {
-                let group = GroupName(group);
-                write!(
-                    f,
-                    "partition {partition}: {group} is isolated at offset {offset}, because "
-                )?;
-                match service_time {
-                    Some(time) => write!(f, "it has {records} records that take {time:?} each")?,
-                    None => write!(f, "{records} records wait for that one")?,
-                }
-                f.write_str("; its backlog stays in the log, and the other keys continue")
-            }
-            Self::GroupRejoined { partition, group } => write!(
-                f,
-                "partition {partition}: {} has caught up and is no longer isolated",
-                GroupName(group)
-            ),
-            Self::IsolationFull { partition, at_barrier: groups @ 1.., .. } => write!(
-                f,
-                "partition {partition}: more keys lag than can be isolated, so newer records wait for them; after a \
-                 resize, {groups} keys wait at a barrier for their earlier records; redrive or discard them if they \
-                 are parked, or raise `budget`"
-            ),
-            Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
-                f,
-                "partition {partition}: more keys lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
-                 wait for them; {ISOLATION_REMEDIES}"
-            ),
-            Self::IsolationDiscarded { partition, next, why } => write!(
-                f,
-                "partition {partition}: delivering every record from offset {next} again: the cursors of \
-                 isolated keys cannot be used, because {why}"
-            ),
-            Self::CrashLoop { partition, below } => write!(
-                f,
-                "partition {partition}: repeated unclean stops; records below offset {below} run more slowly, to find \
-                 one that crashes the process"
-            ),
-            Self::OutputsDiscarded { partition, error } => write!(
-                f,
-                "partition {partition}: dropping its unsent outputs, and running its uncommitted records again: {error}"
-            ),
-            Self::CatchUpWaits { log, error } => write!(
-                f,
-                "cannot read the backlog of isolated keys from log \"{log}\", retrying: {error}"
-            ),
-            Self::RetentionNear { partition, group, offset } => write!(
-                f,
-                "partition {partition}: retention will soon delete the backlog of isolated {}, which is at \
-                 offset {offset}; unblock the key or increase the retention",
-                GroupName(group)
-            ),
-            Self::ProgressFull { partition, groups } => write!(
-                f,
-                "partition {partition}: reading is paused, because {groups} blocked or retrying keys \
-                 leave too many holes in its progress; fix their failures or set `park_when_full`"
-            ),
-            Self::Skipped { partition, from, to } => write!(
-                f,
-                "partition {partition}: skipped offsets {from}..{to}, because retention \
-                 deleted unprocessed records; increase the retention or reduce the lag"
-            ),
-            Self::HeldBack { partition, groups, records } => write!(
-                f,
-                "partition {partition}: {groups} blocked or retrying keys hold {records} \
-                 records, over half of its share of the budget; other keys stall when it is full, unless \
-                 these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
-            ),
-            Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
-                write!(f, "partition {partition}: offset {offset}")?;
-                if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
-                }
-                write!(f, " has failed {attempts} times")?;
-                if *attempts_max < u32::MAX {
-                    write!(f, " of {attempts_max}")?;
-                }
-                write!(f, ": {error}")
-            }
-            Self::Failed { partition, offset, group, becomes, error } => {
-                write!(f, "partition {partition}: offset {offset}")?;
-                if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
-                }
-                write!(f, " {becomes}: {error}")
-            }
-            Self::ClaimWaits { partition, error } => {
-                write!(f, "cannot claim partition {partition}, retrying: {error}")
-            }
-            Self::StartWaits { error } => {
-                write!(f, "cannot resolve start offsets, retrying: {error}")
-            }
-            Self::ControlsUnread { error } => {
-                write!(f, "cannot read the stored pauses and limits: {error}")
-            }
-            Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
-            Self::LettersRefused { log, error } => write!(
-                f,
-                "cannot write to dead-letter log \"{log}\", so the keys of failed records \
-                 wait: {error}"
-            ),
-            Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
-                let limits = describe_limits(*retain_for, *retain_bytes);
-                write!(
-                    f,
-                    "dead-letter log \"{log}\" has limited retention ({limits}) and can delete records before \
-                     they are redriven; remove the limit (on Kafka: retention.ms=-1, retention.bytes=-1)"
-                )
-            }
-            Self::SourceCompacted { log } => write!(
-                f,
-                "log \"{log}\" is compacted, and a restart cannot tell removed records from a changed `tenant` or \
-                 `ordering_key` function: it may repeat records, or stop under `exactly_once`; set \
-                 `trust_function_names`, and rename the function whenever it changes"
-            ),
-            Self::OverflowRetention { log, retain_for, retain_bytes } => write!(
-                f,
-                "overflow log \"{log}\" has limited retention ({}): if it deletes progress while the subscription \
-                 is stopped, `exactly_once` cannot continue without repeating outputs; make the limit exceed any \
-                 downtime, or remove it (on Kafka: retention.ms=-1, retention.bytes=-1)",
-                describe_limits(*retain_for, *retain_bytes)
-            ),
-            Self::DeadLetterIndexLarge { records, bytes } => write!(
-                f,
-                "the index of {records} dead letters and parked records takes {} MiB of memory outside the budget, \
-                 and grows with each key that fails; fix the failures, then redrive or discard the records",
-                bytes >> 20
-            ),
-            Self::DeadLettersLost { partition, log } => write!(
-                f,
-                "partition {partition}: dead letters were deleted from log \"{log}\" before they were \
-                 redriven; check its retention"
-            ),
-            Self::DeadLettersRetired { partition, log, next, first, records } => write!(
-                f,
-                "partition {partition}: progress was reset to offset {next}; {records} dead letters in log \
-                 \"{log}\" were retired, and their records are delivered again; moving the progress beyond \
-                 offset {first} would skip them"
-            ),
-            Self::DeadLettersRestored { partition, log, records } => write!(
-                f,
-                "partition {partition}: a seek or retention skipped the replay of {records} dead letters; they are \
-                 back in log \"{log}\"; redrive or discard them"
-            ),
-            Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
-                f,
-                "partition {partition}: progress uses {bytes} of {bytes_max} bytes, because \
-                 many records have finished above unfinished offset {next}; the partition \
-                 stalls at the limit; check that record or set `park_when_full`"
-            ),
-            Self::TenantIsolated { partition, tenant, offset, records } => write!(
-                f,
-                "partition {partition}: tenant \"{tenant}\" is isolated at offset {offset}, because {records} or \
-                 more of its records wait; its backlog stays in the log, and the other tenants continue"
-            ),
-            Self::TenantRejoined { partition, tenant } => write!(
-                f,
-                "partition {partition}: tenant \"{tenant}\" has caught up and is no longer isolated"
-            ),
-            Self::CircuitOpened { error, tenant: Some(tenant) } => write!(
-                f,
-                "circuit breaker of tenant \"{tenant}\" opened: it runs only probes, and its failures spend no \
-                 attempts, until its turns succeed again; last error: {error}"
-            ),
-            Self::CircuitOpened { error, tenant: None } => write!(
-                f,
-                "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
-                 succeed again; last error: {error}"
-            ),
-            Self::TurnSlow { partition, offset, group, for_how_long } => write!(
-                f,
-                "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
-                 key's later records wait for it; if the handler hangs, set a timeout",
-                GroupName(group)
-            ),
-            Self::TurnStuck { partition, offset, group, for_how_long } => {
-                write!(f, "partition {partition}: the turn at offset {offset}")?;
-                if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
-                }
-                write!(
-                    f,
-                    " has been stuck for {for_how_long:?} and cannot be cancelled: its handler \
-                     blocks the thread, or its delivery was not acknowledged"
-                )
-            }
-        }
-    }
-}
-
-/// Formats as `key "order-7"`.
-struct GroupName<'a>(&'a Option<GroupKey>);
-
-impl fmt::Display for GroupName<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(group) => write!(f, "key \"{group}\""),
-            None => f.write_str("(no key)"),
         }
     }
 }

@@ -257,6 +257,11 @@ impl<F: Clone> Assignment<F> {
         window.plus(owned.rekeyed.removed).minus(Budget::new(0, owned.rekeyed.added_bytes))
     }
 
+    /// The credit that the executor has given since the claim.
+    pub(super) fn window(&self, partition: PartitionId) -> Option<Budget> {
+        self.owned.get(&partition).map(|owned| owned.window)
+    }
+
     pub(crate) fn admitted(&self, partition: PartitionId) -> Option<Offset> {
         self.owned.get(&partition).map(|owned| owned.admitted)
     }

@@ -21,6 +21,9 @@ pub(crate) struct CommitSchedule {
     due_since: Option<Instant>,
     /// Claims whose progress was reported as large.
     large: HashSet<Claim>,
+    /// How many records the consumer had finished at the last snapshot, and at the last durable one.
+    done_at_snapshot: u64,
+    done_durably: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +66,7 @@ impl CommitSchedule {
     /// Records the result of a commit. Returns true if it differs from the previous result.
     pub(crate) const fn record_result(&mut self, failed: bool) -> bool {
         if !failed {
-            self.pending_since = None;
+            self.cancel_pending();
         }
         replace(&mut self.failing, failed) != failed
     }
@@ -89,7 +92,16 @@ impl CommitSchedule {
 
     /// Nothing needs to be committed any more, so an earlier failure no longer matters.
     pub(super) const fn cancel_pending(&mut self) {
-        self.pending_since = None;
+        (self.pending_since, self.done_durably) = (None, self.done_at_snapshot);
+    }
+
+    /// The snapshots that are being taken cover this many finished records.
+    pub(super) const fn note_done(&mut self, records: u64) {
+        self.done_at_snapshot = records;
+    }
+
+    pub(super) const fn done_durably(&self) -> u64 {
+        self.done_durably
     }
 
     /// Warns when progress exceeds half of the store's limit, and again only after it fell to a quarter.

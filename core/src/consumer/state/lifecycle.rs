@@ -84,7 +84,7 @@ impl Lifecycle {
         self.outcome.is_some()
     }
 
-    pub(super) const fn holders(&self) -> usize {
+    pub(crate) const fn holders(&self) -> usize {
         self.holders
     }
 

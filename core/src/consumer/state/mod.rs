@@ -34,6 +34,7 @@ mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
 mod waits;
+mod windows;
 
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};
@@ -54,3 +55,4 @@ pub(crate) use running::SLOW_AFTER;
 pub(crate) use seeks::{Change, Reply, SeekJob, Target};
 #[cfg(feature = "metrics")]
 pub(crate) use timings::{Measured, Timings};
+pub(crate) use windows::WINDOW_CHECK_EVERY;

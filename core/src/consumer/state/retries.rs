@@ -112,6 +112,10 @@ impl Retries {
         self.postponed.get(scope)?.as_deref()
     }
 
+    pub(super) fn postponed(&self) -> impl Iterator<Item = &Scope> {
+        self.postponed.keys()
+    }
+
     pub(super) fn is_postponed(&self, scope: &Scope) -> bool {
         self.postponed.contains_key(scope)
     }

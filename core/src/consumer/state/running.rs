@@ -88,6 +88,10 @@ impl RunningTurns {
         turns.map(|(id, turn)| (*id, turn.offset))
     }
 
+    pub(super) fn keys(&self, partition: PartitionId) -> impl Iterator<Item = &Option<GroupKey>> {
+        self.turns.values().filter(move |turn| turn.partition == partition).map(|turn| &turn.group)
+    }
+
     pub(crate) fn has(&self, partition: PartitionId, offset: Offset) -> bool {
         self.of(partition).any(|(_, head)| head == offset)
     }

@@ -1,9 +1,8 @@
 //! Takes turns from the engine, polls their handler futures, and returns the verdicts.
 
+mod blocking;
 mod slab;
 mod timeout;
-
-pub(super) use slab::FutureSlab;
 
 use std::fmt;
 use std::future::Future;
@@ -15,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use tracing::Span;
 
+use self::blocking::Blocking;
+use self::slab::FutureSlab;
 use self::timeout::Timeouts;
 use super::attempt::{Ended, Panic, Running};
 use super::engine::Engine;
@@ -49,6 +50,8 @@ pub(crate) struct Worker<H, F> {
     take: usize,
     /// The worker yielded after a blocking poll, without asking for turns.
     overdue: bool,
+    /// `None` if the worker has a thread to block.
+    blocking: Option<Blocking>,
     timeouts: Option<Timeouts>,
     inline: bool,
     /// The span in which the consumer runs. A spawned worker enters it, so that it is the parent of every turn.
@@ -81,6 +84,7 @@ where
             cancellations_seen: 0,
             take: 1,
             overdue: false,
+            blocking: (turns_max > 1).then(Blocking::default),
             inline: false,
             parent: Span::current(),
         }
@@ -118,7 +122,7 @@ where
                 return Poll::Pending;
             }
             polls += moved;
-            let blocked = self.was_blocked(&mut begun);
+            let blocked = self.was_blocked(&mut begun, moved);
             if blocked || polls >= POLLS_MAX {
                 // Turns that always wake themselves must not keep others from starting. After a blocking
                 // poll, other tasks run first.
@@ -136,10 +140,14 @@ where
         }
     }
 
-    /// Whether handlers have blocked the thread since `begun`, which is then reset.
-    fn was_blocked(&mut self, begun: &mut Instant) -> bool {
+    /// Whether the `polls` since `begun` have blocked the thread. Resets `begun`.
+    fn was_blocked(&mut self, begun: &mut Instant, polls: usize) -> bool {
         let now = self.engine.runtime.now();
-        let blocked = now.saturating_duration_since(*begun) > BLOCKING;
+        let took = now.saturating_duration_since(*begun);
+        if self.blocking.as_mut().is_some_and(|it| it.keeps_blocking(took, polls)) {
+            self.engine.report_blocking(took / polls as u32);
+        }
+        let blocked = took > BLOCKING;
         *begun = now;
         self.take = if blocked { 1 } else { (self.take * 2).min(TAKE_MAX) };
         blocked

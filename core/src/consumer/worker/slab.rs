@@ -116,11 +116,6 @@ impl<F, L> FutureSlab<F, L> {
         self.free.last().map_or(self.slots.len() as u32, |index| *index)
     }
 
-    /// Whether the future in a slot was woken since its last poll.
-    pub(crate) fn is_woken(&self, index: u32) -> bool {
-        self.slots[index as usize].flag.listed.load(Ordering::SeqCst)
-    }
-
     /// The next slot that was woken, if there is one.
     pub(crate) fn next_woken(&mut self) -> Option<u32> {
         if self.round.is_empty() {
@@ -157,12 +152,6 @@ impl<F: Future, L> FutureSlab<F, L> {
         let waker = Waker::from(Arc::clone(&flag));
         self.slots.push(Slot { future: Box::pin(None), label: None, flag, waker });
         index
-    }
-
-    /// Polls the next woken slot, if there is one.
-    pub(crate) fn poll_woken(&mut self) -> Option<Option<Finished<L, F::Output>>> {
-        let index = self.next_woken()?;
-        Some(self.poll_slot(index))
     }
 
     /// Polls the future in a slot, if there is one.

@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 
 use super::Worker;
 use super::slab::FutureSlab;
-use crate::consumer::attempt::Running;
+use crate::consumer::attempt::{Running, timed_out};
 use crate::consumer::engine::Engine;
 use crate::executor::{Turn, TurnId};
-use crate::failure::{BoxError, Failure};
-use crate::observe::TurnEnd;
+use crate::failure::BoxError;
 use crate::runtime::{Timer, later};
 
 /// The running turns of one worker. Exists only if a timeout is set.
@@ -133,9 +132,7 @@ where
             }
             self.poll_slot(slot);
             let Some(running) = self.slab.remove(slot) else { continue };
-            let why = format!("the turn ran for longer than {limit:?} and was dropped");
-            let failure = (Failure::transient(why), TurnEnd::TimedOut);
-            let ended = self.engine.judge_failure(&running, failure, &mut self.random);
+            let ended = self.engine.judge_failure(&running, timed_out(limit), &mut self.random);
             self.end(&running, ended);
         }
     }

@@ -22,7 +22,7 @@ impl Chains {
     }
 
     /// The turn that was just taken will be completed without running, so it needs no room in the progress.
-    pub(crate) fn defer(&mut self, turn: TurnId) {
+    pub(super) fn defer_turn(&mut self, turn: TurnId) {
         let chain = self.turns.chain(turn.index);
         let (running, it) = (self.running_in_window(chain), self.groups.get_mut(chain));
         if let Some(live) = self.claims.live_mut(it.slot) {

@@ -55,7 +55,7 @@ use super::{
     TurnId, Verdict,
 };
 use crate::log::Chunk;
-use crate::types::{Budget, Claim, Offset, Progress};
+use crate::types::{AbsentKey, Budget, Claim, Offset, Progress};
 
 /// The default [`GroupExecutor`]. It keeps one queue of records, a *chain*, for each active scope
 /// (see [`Order`](super::Order)).
@@ -352,6 +352,16 @@ impl GroupExecutor for Chains {
     fn ordering(&self) -> super::Order {
         self.ordering.order
     }
+
+    fn absent_key(&self) -> Option<AbsentKey> {
+        Some(self.ordering.absent_key)
+    }
+
+    fn defer(&mut self, id: TurnId) {
+        self.defer_turn(id);
+    }
+
+    fn read_past_failures(&mut self, _: Claim) {}
 
     #[inline]
     fn load(&self) -> Load {

@@ -64,7 +64,7 @@ const PROBLEMS = {
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
   partitions_blocked: "More keys lag than can be isolated, so other keys of their partitions wait.",
   crash_guard: "The process has crashed repeatedly. Some records run more slowly, to find one that causes it.",
-  stalled: "Records have waited for a minute, although workers are free.",
+  stalled: "Some records are not making progress.",
   no_workers: "No worker is connected, so no turn runs. Start a worker with the folder of the lease server.",
   paused: "The consumer is paused.",
   shutting_down: "The consumer is shutting down.",

@@ -45,7 +45,8 @@ impl<DB: Database> InboxConsumer<DB> {
         self.consumer.run(apply).await
     }
 
-    /// Returns the turns as a stream, which behaves like [`Deliveries`](procession_core::Deliveries).
+    /// Returns the turns as a stream, which behaves like [`Deliveries`](procession_core::Deliveries). To leave the loop
+    /// early, await [`Handle::shutdown`] before you drop the stream.
     ///
     /// ```
     /// # use procession_core::*;
@@ -54,12 +55,13 @@ impl<DB: Database> InboxConsumer<DB> {
     /// use futures::TryStreamExt;
     ///
     /// let deliveries = inbox.build(builder).await?.stream();
-    /// deliveries.try_for_each_concurrent(None, |delivery| {
-    ///     delivery.apply(|tx, turn| Box::pin(async move {
+    /// deliveries.try_for_each_concurrent(None, |delivery| async move {
+    ///     delivery.run(|tx, turn| Box::pin(async move {
     ///         let insert = sqlx::query("INSERT INTO payments VALUES ($1)").bind(turn.payload());
     ///         insert.execute(&mut **tx).await?;
     ///         Ok(())
-    ///     }))
+    ///     })).await;
+    ///     Ok(())
     /// }).await
     /// # }
     /// ```
@@ -84,8 +86,18 @@ pub struct InboxDelivery<DB: Database> {
 }
 
 impl<DB: Database> InboxDelivery<DB> {
-    /// Runs `handler` on the new records in a transaction, as [`Inbox::run`](crate::Inbox::run) does, and
-    /// [finishes](Delivery::finish) the delivery with the result.
+    /// Runs `handler` on the new records in a transaction, as [`Inbox::run`](crate::Inbox::run) does. Errors, panics,
+    /// timeouts and lost partitions are handled as by [`Delivery::run`].
+    ///
+    /// # Cancel safety
+    /// As [`apply`](Self::apply).
+    pub async fn run(self, handler: impl InboxHandler<DB>) {
+        let Self { delivery, applier } = self;
+        delivery.run(|turn| async move { applier.apply(&turn, &handler).await }).await;
+    }
+
+    /// Like [`run`](Self::run), but it never cancels the handler or catches its panic, and tells you if the delivery
+    /// was [finished](Delivery::finish) too late.
     ///
     /// # Cancel safety
     /// If the future is dropped, the transaction is rolled back or already committed, and the turn is

@@ -9,7 +9,7 @@ use super::external::ExternalStore;
 use crate::Error;
 use crate::consumer::api::consumer::Consumer;
 use crate::consumer::api::stream::Deliveries;
-use crate::consumer::config::{Policy, limit_records};
+use crate::consumer::config::{Options, Policy, limit_records};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Summary;
 use crate::consumer::state::Executor;
@@ -18,6 +18,7 @@ use crate::failure::BoxError;
 use crate::log::Log;
 use crate::membership::name::default_name;
 use crate::runtime::Bare;
+use crate::types::AbsentKey;
 
 /// # Building and running
 impl ConsumerBuilder {
@@ -49,6 +50,7 @@ impl ConsumerBuilder {
                  the newer one; a handler that overwrites a state needs no inbox",
             ));
         }
+        self.note_ignored_settings();
         let bytes_max = self.options.progress_bytes_max;
         self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
         self.check_outputs()?;
@@ -94,6 +96,25 @@ impl ConsumerBuilder {
         let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));
         let engine = Arc::new(Engine::new(executor, logs, store, name, runtime, options));
         Ok(Consumer::new(engine, membership, subscription))
+    }
+
+    /// These are not refused, because released versions accept them.
+    fn note_ignored_settings(&mut self) {
+        let (Some(executor), options) = (&self.executor, &mut self.options) else { return };
+        if options.budget != Options::default().budget {
+            options
+                .ignored
+                .push(("budget", "set it on the executor, as with `SlotsOptions::budget`"));
+        }
+        if !matches!(options.isolated_groups_max, 0 | usize::MAX) {
+            options.ignored.push(("isolated_groups_max", "remove it, or use the default executor"));
+        }
+        let spreads = |policy| policy == AbsentKey::Spread;
+        let differs =
+            executor.absent_key().is_some_and(|it| spreads(it) != spreads(options.absent_key));
+        if differs && options.absent_key != AbsentKey::Reject {
+            options.ignored.push(("absent_key", "set the same value on the executor"));
+        }
     }
 
     /// The logs whose own stores get neither the progress nor a copy of it.

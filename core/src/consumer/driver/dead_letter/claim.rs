@@ -171,6 +171,11 @@ impl Io<'_> {
         self.engine.locked(|state| state.assignment().wants(self.claim.partition))
     }
 
+    /// Whether the partition's last consumer in this process was dropped, which is no crash.
+    fn follows_drop(self) -> bool {
+        self.engine.locked(|state| state.was_dropped(self.key))
+    }
+
     fn log_name(self) -> String {
         self.loader.log().info().name.clone()
     }
@@ -331,7 +336,10 @@ impl<'a> ClaimLoad<'a> {
     /// Fails the requested redrives if too many owners have crashed during them. Returns whether there were any.
     async fn end_crashing_redrives(&mut self, index: &PartitionIndex) -> Result<bool, Error> {
         let (Io { engine, claim, .. }, crashes) = (self.io, index.crashes());
-        if !index.is_busy() || crashes < engine.options().retry.crashes_max().max(2) {
+        if !index.is_busy()
+            || self.io.follows_drop()
+            || crashes < engine.options().retry.crashes_max().max(2)
+        {
             return Ok(false);
         }
         let failed = index.give_up(claim.epoch);
@@ -351,7 +359,7 @@ impl<'a> ClaimLoad<'a> {
     ) -> Result<(), Error> {
         let Io { engine, loader, claim, key } = self.io;
         loaded.index.replay = self.replay;
-        if loaded.index.is_busy() {
+        if loaded.index.is_busy() && !self.io.follows_drop() {
             self.write(&ControlRecord::Resumed).await?;
         }
         if loaded.long_scan && loaded.summary.is_empty() {

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::consumer::report::warning::ISOLATION_REMEDIES;
+/// What helps if more groups lag than can be isolated.
+pub(crate) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or add what is not set yet: `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
 
 /// Whether a consumer works; see [`Handle::health`](crate::Handle::health).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +35,8 @@ pub enum HealthProblem {
         /// The error with its sources, if it failed.
         error: Option<String>,
     },
-    /// Its future has not been polled for 30 s, or its thread is blocked. It is not live.
+    /// Its future has not been polled for 30 s, or its thread is blocked. It is not live. A stream
+    /// without a runtime stays live while it has unfinished deliveries.
     ///
     /// Remedy: Move blocking code out of async handlers, or use `run_blocking`.
     NotPolled,
@@ -97,12 +99,13 @@ pub enum HealthProblem {
         partitions: usize,
     },
     /// For a minute, no turn has started or a full partition has not been read, although a worker is free and records
-    /// wait that no pause, limit, delay or failure of their own explains. The consumer stays ready.
+    /// wait that no pause, limit, delay or failure of their own explains. It also applies while the cause of the warning
+    /// `PartitionWaits` or `StreamNotPolled` lasts. The consumer stays ready.
     ///
     /// Remedy: Follow `cause`, and explain the oldest keys in the status.
     #[non_exhaustive]
     Stalled {
-        /// What holds them. The wording is not stable.
+        /// What holds them, which may include a key. The wording is not stable.
         cause: String,
     },
 }
@@ -146,10 +149,7 @@ impl fmt::Display for HealthProblem {
                 return write!(f, "crash-loop detection slows {partitions} of its partitions");
             }
             Self::Stalled { cause } => {
-                return write!(
-                    f,
-                    "records have waited for a minute while workers are free: {cause}"
-                );
+                return write!(f, "stalled: {cause}");
             }
             Self::Stopped { error: None } => "stopped",
             Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",

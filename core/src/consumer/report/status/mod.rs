@@ -10,6 +10,7 @@ mod serialize;
 mod worker;
 
 pub use group::{GroupCondition, GroupStatus, HeadRecord};
+pub(super) use health::ISOLATION_REMEDIES;
 pub use health::{Health, HealthProblem};
 pub use worker::{LeaseStatus, WorkerStatus};
 

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
 
+use super::latest::LatestAttempts;
 use super::probes::{Near, Place, Probes, place_of};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
@@ -22,6 +23,8 @@ pub(super) struct Breaker {
     excused: HashSet<(Claim, Offset)>,
     /// The running turns of such records.
     retrying: HashSet<TurnId>,
+    /// Empty with tenants.
+    latest: LatestAttempts,
     search: Search,
     waiting: Probes,
 }
@@ -35,6 +38,8 @@ struct Search {
     running: HashMap<TurnId, Place>,
     /// Where to look for each probe that a success has allowed.
     near: Vec<Near>,
+    /// A record has failed and then succeeded, so the cause is not bad records.
+    has_recovered: bool,
 }
 
 /// What a transient failure means.
@@ -66,6 +71,7 @@ impl Breaker {
             time: Timeline::default(),
             excused: HashSet::new(),
             retrying: HashSet::new(),
+            latest: LatestAttempts::new(config.min_groups),
             search: Search::default(),
             waiting: Probes::default(),
         }
@@ -124,9 +130,15 @@ impl Breaker {
             // Records without a key are counted one by one.
             (None, None) => (running.claim.partition, offset).hash(&mut hasher),
         }
+        let evidence = self.is_evidence(running, offset, failure).then(|| hasher.finish());
+        if let Some(group) = evidence {
+            self.latest.failed(running.id, group);
+        }
+        let is_down =
+            failure.is_unavailable() || evidence.is_some() && self.latest.have_all_failed();
         let failure = CircuitFailure {
-            evidence: self.is_evidence(running, offset, failure).then(|| hasher.finish()),
-            is_unavailable: failure.is_unavailable() && tenant.is_none(),
+            evidence,
+            is_unavailable: is_down && tenant.is_none(),
             ..CircuitFailure::default()
         };
         let min_groups = self.rules.min_groups * if tenant.is_some() { TENANTS_FACTOR } else { 1 };
@@ -178,7 +190,17 @@ impl Breaker {
             // A closed circuit does not need the time.
             return self.circuit.succeeded(0, 0);
         }
-        let enough = if self.waiting.is_empty() && !tenants_wait() { 0 } else { concurrency };
+        if self.latest.have_all_failed() {
+            // The turn began before them.
+            return false;
+        }
+        let are_only_bad_left =
+            self.latest.have_all_succeeded() && !self.has_untried() && !self.search.has_recovered;
+        let enough = if are_only_bad_left || self.waiting.is_empty() && !tenants_wait() {
+            0
+        } else {
+            concurrency
+        };
         let closed = self.circuit.succeeded(enough, self.time.observe(now));
         if closed {
             self.search = Search::default();
@@ -222,14 +244,20 @@ impl Breaker {
         Probe::Chosen(turn)
     }
 
+    pub(super) fn has_untried(&self) -> bool {
+        self.waiting.has_untried()
+    }
+
     pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = Turn> + use<> {
         self.waiting.take_all()
     }
 
     #[inline]
-    pub(super) fn started(&mut self, turn: &Turn) {
+    pub(super) fn started(&mut self, turn: &Turn, has_tenants: bool) {
         if !self.excused.is_empty() && self.excused.remove(&(turn.claim(), turn.offset())) {
             self.retrying.insert(turn.id());
+        } else if turn.attempt() == 1 && !has_tenants {
+            self.latest.started(turn.id());
         }
         if self.is_open() {
             self.search.running.insert(turn.id(), place_of(turn));
@@ -238,12 +266,15 @@ impl Breaker {
 
     #[inline]
     pub(super) fn ended(&mut self, id: TurnId, succeeded: bool) {
-        if !self.retrying.is_empty() {
-            self.retrying.remove(&id);
-        }
+        let was_excused = !self.retrying.is_empty() && self.retrying.remove(&id);
         if self.is_open() {
             let place = self.search.running.remove(&id);
             if succeeded {
+                self.latest.succeeded(id);
+                self.search.has_recovered |= was_excused;
+                if place.is_some() && self.latest.have_all_failed() {
+                    self.latest.clear();
+                }
                 let sides = |place| [Near::Below(place), Near::Above(place)];
                 self.search.near.extend(place.map_or([Near::Anywhere; 2], sides));
             }

@@ -1,6 +1,7 @@
 //! The gate that decides whether a turn may start: limits, pauses and the circuit breaker.
 
 mod breaker;
+mod latest;
 mod pauses;
 mod probes;
 
@@ -194,6 +195,11 @@ impl Admission {
         self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now))
     }
 
+    /// Whether a deferred turn has not failed yet.
+    pub(super) fn has_untried_probes(&self) -> bool {
+        self.breaker.as_ref().is_some_and(Breaker::has_untried)
+    }
+
     pub(super) fn turn_failed(
         &mut self,
         turn: (&Running, Option<&GroupKey>),
@@ -297,7 +303,7 @@ impl Admission {
     #[inline]
     pub(super) fn turn_started(&mut self, turn: &Turn, now: Instant) {
         if let Some(breaker) = &mut self.breaker {
-            breaker.started(turn);
+            breaker.started(turn, self.has_tenants);
         }
         if let Some(rate) = &mut self.rate {
             rate.started(self.time.observe(now));

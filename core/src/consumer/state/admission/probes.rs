@@ -51,6 +51,10 @@ impl Probes {
         self.untried.is_empty() && self.failed.is_empty()
     }
 
+    pub(super) fn has_untried(&self) -> bool {
+        !self.untried.is_empty()
+    }
+
     pub(super) fn add_failed(&mut self, turn: Turn) {
         self.failed.push_back(turn);
     }

@@ -15,9 +15,11 @@
 //! [snapshots](CrashGuard::snapshot). While it is [idle](CrashGuard::is_idle), turns bypass it.
 
 mod claim;
+mod dropped;
 mod kept;
 mod suspects;
 
+pub(super) use dropped::DroppedClaims;
 pub(super) use suspects::ISOLATION_MAX;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -31,6 +33,7 @@ use self::suspects::{Advance, CRASHES_MIN, Others, Suspects};
 use crate::Error;
 use crate::executor::TurnId;
 use crate::runtime::later;
+use crate::store::Key;
 use crate::types::{Checkpoint, Claim, Marks, Offset, PartitionId, Progress};
 
 /// The most marked turns that wait or run, not counting slow ones. After a crash they run one at a time.
@@ -402,6 +405,23 @@ impl<T> CrashGuard<T> {
             self.released.insert(partition, released);
         }
         self.update_active(partition);
+    }
+
+    /// The consumer ends. The claims that lack a last commit are no crash for the next consumer in this process.
+    pub(super) fn close(mut self, key_of: impl Fn(PartitionId) -> Key, dropped: DroppedClaims) {
+        for partition in self.claims.keys().copied().collect::<Vec<_>>() {
+            self.release(partition);
+        }
+        for (partition, released) in self.released {
+            dropped.insert(key_of(partition), released);
+        }
+    }
+
+    /// Continues from such a claim. Call it before [`claimed`](Self::claimed).
+    pub(super) fn inherit(&mut self, partition: PartitionId, key: &Key, dropped: DroppedClaims) {
+        if let Some(released) = dropped.take(key) {
+            self.released.insert(partition, released);
+        }
     }
 
     /// The drain of the partition has timed out. Its turns may outlast the last commit, but that is no crash.

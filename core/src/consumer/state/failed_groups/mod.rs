@@ -14,7 +14,7 @@ use crate::executor::{Explain, GroupExecutor, GroupState, Scope, Turn};
 use crate::failure::truncate;
 use crate::log::Chunk;
 use crate::runtime::later;
-use crate::types::{Offset, PartitionId};
+use crate::types::{GroupKey, Offset, PartitionId};
 
 /// Changes within this time share one check.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -114,6 +114,15 @@ impl FailedGroups {
         }
     }
 
+    pub(super) fn keys(&self, partition: PartitionId) -> impl Iterator<Item = &Option<GroupKey>> {
+        self.waiting.get(&partition).into_iter().flat_map(WaitingGroups::keys)
+    }
+
+    /// The records of the partition's waiting groups, as of the last recount.
+    pub(super) fn records(&self, partition: PartitionId) -> u64 {
+        self.waiting.get(&partition).map_or(0, WaitingGroups::records)
+    }
+
     pub(super) fn is_waiting(&self, scope: &Scope) -> bool {
         self.waiting.get(&scope.partition).is_some_and(|groups| groups.contains(&scope.key))
     }
@@ -200,8 +209,7 @@ impl FailedGroups {
         executor: &dyn GroupExecutor,
         is_blocked: impl Fn(&Scope) -> bool,
     ) -> Vec<(Scope, Offset)> {
-        let keys = self.waiting.get(&partition).into_iter().flat_map(WaitingGroups::keys);
-        let candidates = keys.filter_map(|key| {
+        let candidates = self.keys(partition).filter_map(|key| {
             let scope = Scope { partition, key: key.clone() };
             let explain = executor.explain(&scope)?;
             let retries = matches!(

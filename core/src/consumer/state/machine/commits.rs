@@ -54,6 +54,7 @@ impl State {
         }
         effects.warnings.extend(self.dead_letters.check_memory(self.config.options.budget.bytes));
         let urgent = self.commits.begin();
+        self.commits.note_done(self.summary.records_done);
         let partitions = self.assignment.partitions().into_iter();
         let mut snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
         let unsent = self.unsent(&mut snapshots, effects);
@@ -168,5 +169,10 @@ impl State {
         self.summary.commits_failed += 1;
         // Another member may have polled this commit while the driver found nothing to do.
         effects.wake_driver = true;
+    }
+
+    /// An upper bound for the finished records that would run again after a crash.
+    pub(crate) const fn uncommitted_records(&self) -> u64 {
+        self.summary.records_done.saturating_sub(self.commits.done_durably())
     }
 }

@@ -75,10 +75,8 @@ impl State {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
             self.failed_groups.remove_waiting(&turn.scope());
         }
-        if !turn.is_redriven()
-            && let Some(executor) = self.executor.extended_mut()
-        {
-            executor.defer(turn.id());
+        if !turn.is_redriven() {
+            self.executor.defer(turn.id());
         }
         self.waits.keep(&turn, wait);
         let is_postponed = self.retries.is_postponed(&turn.scope());

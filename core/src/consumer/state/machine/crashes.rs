@@ -11,6 +11,7 @@ use crate::consumer::state::waits::Wait;
 use crate::executor::{ExtendedExecutor, GroupState, Turn, Verdict};
 use crate::failure::Failure;
 use crate::runtime::later;
+use crate::store::Key;
 use crate::types::{Claim, Offset, PartitionId, Progress};
 
 impl State {
@@ -32,6 +33,11 @@ impl State {
         // The store must record that turns are running before the first one starts.
         self.commit_now(effects);
         Ok(progress)
+    }
+
+    /// Whether a consumer of this process has left the partition without a last commit.
+    pub(crate) fn was_dropped(&self, key: &Key) -> bool {
+        self.dropped_claims.contains(key)
     }
 
     /// What the guard wants before the executor is asked for another turn.

@@ -6,6 +6,7 @@ mod commits;
 mod control;
 mod crashes;
 mod delays;
+mod deliveries;
 mod failures;
 mod lagging;
 mod ordering_keys;
@@ -26,6 +27,7 @@ mod tenants;
 mod tests;
 mod turns;
 mod waits;
+mod windows;
 
 pub(crate) use commits::Snapshot;
 pub(crate) use ownership::{Accepted, ClaimFuture};
@@ -42,7 +44,7 @@ use super::barriers::Barriers;
 use super::claimed::ClaimedProgress;
 use super::commit::CommitSchedule;
 use super::controls::Controls;
-use super::crash_guard::CrashGuard;
+use super::crash_guard::{CrashGuard, DroppedClaims};
 use super::dead_letter::DeadLetterState;
 use super::delay::Delay;
 use super::effects::Effects;
@@ -61,6 +63,7 @@ use super::suspect_lease::SuspectLease;
 #[cfg(feature = "metrics")]
 use super::timings::Timings;
 use super::waits::Waits;
+use super::windows::Windows;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
@@ -95,6 +98,10 @@ pub(crate) struct State {
     /// `None` if the consumer has declared none.
     outputs: Option<Box<Outputs>>,
     suspect_lease: SuspectLease,
+    dropped_claims: DroppedClaims,
+    /// Empty with the default executor.
+    windows: Windows,
+    last_delivery_end: Option<Instant>,
     leases: Leases,
     lifecycle: Lifecycle,
     summary: Summary,
@@ -168,6 +175,9 @@ impl State {
             crash_guard: options.guards().then(guard),
             outputs: (!options.outputs.is_empty()).then(outputs),
             suspect_lease: SuspectLease::new(process, lease_released),
+            dropped_claims: DroppedClaims::of(process),
+            windows: Windows::default(),
+            last_delivery_end: None,
             leases: Leases::default(),
             lifecycle: Lifecycle::default(),
             summary: Summary::default(),

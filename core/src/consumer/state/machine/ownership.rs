@@ -90,6 +90,9 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Claim, Error> {
         let skipped = progress.skipped();
+        if let Some(guard) = &mut self.crash_guard {
+            guard.inherit(claim.partition, &key, self.dropped_claims);
+        }
         let progress = self.guard_claim(claim, progress, end, now, effects)?;
         observe(&self.config, claim, |events| events.owned(asked));
         self.executor.assign(claim, &progress, now);
@@ -135,6 +138,9 @@ impl State {
         }
         observe(&self.config, claim, |events| events.admitted(&chunk));
         self.failed_groups.admitted(claim.partition, &chunk);
+        if self.has_custom_executor() {
+            self.windows.admitted(claim.partition, &chunk);
+        }
         let edges =
             || self.executor.extended().map(|it| it.progress_edges(claim)).unwrap_or_default();
         self.claimed.admitted(claim.partition, &chunk, edges);
@@ -274,6 +280,7 @@ impl State {
         held.extend(self.dead_letters.release(partition));
         self.waits.release(&mut *self.executor, partition, held);
         self.failed_groups.release(partition);
+        self.windows.release(partition);
         self.barriers.release(partition);
         if let Some(delay) = &mut self.delay {
             delay.release(partition);

@@ -49,7 +49,8 @@ impl State {
         let Some(log) = self.config.overflow_log() else { return };
         let executor = self.executor.extended();
         // Such groups are not isolated, so they must be parked also if they fill the partition together with others.
-        let is_crowded = pressure.is_none() && executor.is_some_and(|it| it.is_crowded(claim));
+        let is_crowded = pressure.is_none()
+            && executor.map_or_else(|| self.awaits_only_failed(claim), |it| it.is_crowded(claim));
         let Some(pressure) = pressure.or_else(|| is_crowded.then_some(Pressure::Records(u64::MAX)))
         else {
             return;

@@ -82,7 +82,9 @@ impl State {
         for partition in self.assignment.partitions() {
             self.cancel_guarded_turns(partition, now);
         }
-        self.crash_guard = None;
+        if let Some(guard) = self.crash_guard.take() {
+            guard.close(|partition| self.config.store_key(partition), self.dropped_claims);
+        }
         self.release_suspect_lease(effects);
         let outcome = self.lifecycle.close(result.map(|()| self.summary()));
         let (claims, seeks) = (self.assignment.take_pending(), self.seeks.take_jobs());

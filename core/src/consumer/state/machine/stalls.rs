@@ -47,7 +47,7 @@ impl State {
         }
     }
 
-    /// Names the record that keeps the partition from being read. Health checks are public, so it has no key.
+    /// Names the record that keeps the partition from being read.
     fn describe_stall(&self, partition: PartitionId, now: Instant) -> Option<String> {
         if self.admission.is_partition_paused(partition) || self.is_blocked(partition, now) {
             return None;

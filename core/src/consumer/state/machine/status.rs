@@ -19,7 +19,7 @@ use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 pub(crate) const TOP_GROUPS: usize = 10;
 const PAUSED_GROUPS_MAX: usize = 100;
 /// A commit that is this much overdue, and was not started, shows that the driver does not run.
-const NOT_POLLED_AFTER: Duration = Duration::from_secs(30);
+pub(super) const NOT_POLLED_AFTER: Duration = Duration::from_secs(30);
 const COMMITS_FAILING_AFTER: Duration = Duration::from_secs(10);
 
 /// The monotonic time and the wall time.
@@ -67,9 +67,8 @@ impl State {
         let problems = problems.into_iter().filter_map(|(it, applies)| applies.then_some(it));
         let mut health = Health::of(problems.collect());
         // A member that is not ready has a better explanation.
-        if health.ready
-            && let Some(cause) = self.stall_cause(now)
-        {
+        let cause = if health.ready { self.stall_cause(now) } else { None };
+        if let Some(cause) = cause.or_else(|| self.describe_full_window()) {
             health.problems.push(HealthProblem::Stalled { cause });
         }
         health
@@ -122,6 +121,7 @@ impl State {
             records_per_second: Some(rate),
             ..self.group_status(&scope, now)
         };
+        let awaited = self.windows.stalled().take(TOP_GROUPS).cloned();
         let mut slowest = describe(overview.slowest);
         // The executor also lists kept turns.
         slowest.retain(|group| group.state == GroupCondition::Running);
@@ -146,7 +146,7 @@ impl State {
             members: Vec::new(),
             workers: self.leases.status(now.0),
             most_backlogged: describe(overview.longest),
-            oldest: describe(overview.oldest),
+            oldest: describe(overview.oldest.into_iter().chain(awaited).collect()),
             blocked: describe(self.waits.blocked().take(TOP_GROUPS).cloned().collect()),
             at_barrier: describe(self.barriers.waiters().take(TOP_GROUPS).map(|it| it.0).collect()),
             paused_groups: self

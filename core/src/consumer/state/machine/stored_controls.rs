@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::State;
+use crate::consumer::report::Warning;
 use crate::consumer::state::admission::PauseTarget;
 use crate::consumer::state::controls::Loaded;
 use crate::consumer::state::effects::Effects;
@@ -49,12 +50,19 @@ impl State {
     fn enforce(&mut self, changed: &Control, now: Instant, effects: &mut Effects) {
         let control = self.controls.in_force(changed);
         let paused = matches!(control, Control::PauseGroup(_) | Control::PauseTenant(_));
+        let delays_end = paused && self.config.options.until_end;
         match control {
             Control::PauseGroup(key) | Control::ResumeGroup(key) => {
-                self.set_paused(&PauseTarget::Group(key), paused, now, effects);
+                if self.set_paused(&PauseTarget::Group(key.clone()), paused, now, effects)
+                    && delays_end
+                {
+                    effects.warnings.push(Warning::EndWaits { group: Some(key), tenant: None });
+                }
             }
             Control::PauseTenant(tenant) | Control::ResumeTenant(tenant) => {
-                self.set_tenant_paused(&tenant, paused, now, effects);
+                if self.set_tenant_paused(&tenant, paused, now, effects) && delays_end {
+                    effects.warnings.push(Warning::EndWaits { group: None, tenant: Some(tenant) });
+                }
             }
             Control::LimitTenant(tenant, limits) => {
                 self.set_tenant_limits(Some(&tenant), limits, effects);

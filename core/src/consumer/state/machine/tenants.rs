@@ -180,7 +180,10 @@ impl State {
 
     /// The group that keeps such records from being read.
     pub(crate) fn read_waits_for(&self, scope: &Scope) -> Option<Scope> {
-        let of_tenant = self.executor.extended()?.oldest_of_tenant(scope);
+        let Some(executor) = self.executor.extended() else {
+            return Some(self.awaited_group(scope.partition)?.0);
+        };
+        let of_tenant = executor.oldest_of_tenant(scope);
         of_tenant.or_else(|| Some(self.explain_partition(scope.partition)?.cause?.0))
     }
 }

@@ -12,15 +12,7 @@ use crate::consumer::state::retries::Retries;
 use crate::executor::{Completed, ExtendedExecutor, Next, Scope, Turn, TurnId, Verdict};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
-use crate::runtime::later;
 use crate::types::{Budget, Claim, GroupKey, Offset};
-use crate::{Error, ErrorKind};
-
-/// The consumer stops when this many deliveries of one record in a row are dropped without a verdict.
-/// Otherwise a loop that drops them would never end.
-const ABANDONED_MAX: u32 = 16;
-/// The backoff after the first dropped delivery of a record. It doubles with each.
-const ABANDONED_BACK_OFF: Duration = Duration::from_millis(100);
 
 impl State {
     /// Takes turns until `started` has `room` of them. Returns true if no more can start now.
@@ -132,7 +124,10 @@ impl State {
                 }
                 Next::Idle { .. } if self.check_lag(now, effects) => {}
                 Next::Idle { until } => match self.admission.probe(now) {
-                    Probe::Chosen(turn) => self.return_turn(&turn, now, effects),
+                    Probe::Chosen(turn) => {
+                        self.return_turn(&turn, now, effects);
+                        self.read_for_probes(effects);
+                    }
                     Probe::Wait(probe_at) => {
                         if let Some(at) = until.into_iter().chain(probe_at).min() {
                             self.wake_workers_at(at, effects);
@@ -293,61 +288,6 @@ impl State {
         if let Some(claim) = completed.drained {
             self.report_if_drained(claim, effects);
         }
-    }
-
-    /// Puts the next turn for a stream into the empty `buffer`, unless `concurrency` deliveries are out.
-    pub(crate) fn deliver(&mut self, buffer: &mut Vec<Turn>, now: Instant, effects: &mut Effects) {
-        if self.lifecycle.holders() < self.admission.concurrency() {
-            self.take_turns(1, now, buffer, effects);
-        }
-        if !buffer.is_empty() {
-            self.lifecycle.add_holder();
-        }
-    }
-
-    /// Ends a delivery. Fails if the verdict is too late to count.
-    pub(crate) fn end_delivery(
-        &mut self,
-        turn: &Turn,
-        mut ended: Ended,
-        now: Instant,
-        effects: &mut Effects,
-    ) -> Result<(), Error> {
-        let claim = turn.claim();
-        self.retries.judged((claim, turn.offset()));
-        let mut late = (!self.assignment.owns(claim)).then_some(ErrorKind::Fenced);
-        if self.lifecycle.is_drained() || self.lifecycle.is_closed() {
-            // The last commit may have begun. The caller gets an error and may undo its effect, so the record
-            // must not count as done.
-            (ended.verdict, ended.end) = (Verdict::again(now, false), TurnEnd::Cancelled);
-            late = Some(ErrorKind::Closed);
-        }
-        observe(&self.config, claim, |events| events.ended(&Running::of(turn), &ended));
-        self.end_turn(ended, now, effects);
-        effects.wake_workers = true;
-        let Some(kind) = late else { return Ok(()) };
-        let hint = "the delivery was completed too late; the record will be redelivered";
-        Err(self.config.error(kind).in_partition(claim.partition).with_hint(hint))
-    }
-
-    /// A delivery was dropped without a verdict.
-    pub(crate) fn abandon(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
-        let (id, claim, offset) = (turn.id(), turn.claim(), turn.offset());
-        let owned = self.assignment.owns(claim);
-        let times = if owned { self.retries.abandoned((claim, offset)) } else { 1 };
-        if times >= ABANDONED_MAX {
-            let error = self.config.error(ErrorKind::Abandoned).in_partition(claim.partition);
-            let hint = format!(
-                "{times} deliveries in a row were dropped; end each with `ack`, `retry` or `reject`"
-            );
-            self.fail(error.at_offset(offset).with_hint(hint), effects);
-        }
-        let back_off = ABANDONED_BACK_OFF.saturating_mul(1 << (times - 1).min(8));
-        let ended = Ended { end: TurnEnd::Released, ..Ended::cancelled(id, later(now, back_off)) };
-        self.summary.deliveries_abandoned += 1;
-        observe(&self.config, claim, |events| events.ended(&Running::of(turn), &ended));
-        self.end_turn(ended, now, effects);
-        effects.wake_workers = true;
     }
 
     /// Schedules a retry under a time limit; `None` if the limit is reached.

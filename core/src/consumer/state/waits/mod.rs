@@ -126,6 +126,11 @@ impl Waits {
         self.kept.len() - self.kept_redrives
     }
 
+    /// The groups that are held or have a kept turn. Some may appear twice.
+    pub(super) fn scopes(&self) -> impl Iterator<Item = &Scope> {
+        self.held.values().flatten().chain(self.kept.keys().map(|(scope, _)| scope))
+    }
+
     /// The holds of a group, and why its turn is kept.
     pub(super) fn of(&self, scope: &Scope) -> impl Iterator<Item = Wait> {
         let kept = self.kept.range((scope.clone(), FIRST_TURN)..);

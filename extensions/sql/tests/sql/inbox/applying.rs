@@ -174,6 +174,20 @@ crate::on_each_database! {
             assert_eq!(handle.counts().records_done, 3);
         }
 
+        async fn a_delivery_that_is_run_rolls_back_after_a_panic_and_is_retried() {
+            let db = test_db().await;
+            let (inbox, log) = (setup(&db.pool).await, log_of([plain("a"), plain("b")]).await);
+            let mut deliveries = inbox.build(log.subscribe("test").until_end()).await.unwrap().stream();
+            while let Some(delivery) = deliveries.try_next().await.unwrap() {
+                delivery.run(|tx, turn| Box::pin(async move {
+                    insert(tx, turn).await?;
+                    assert!(turn.attempt() > 1, "a bug in the handler");
+                    Ok(())
+                })).await;
+            }
+            assert_eq!(effects(&db.pool).await, ["a", "b"]);
+        }
+
         async fn more_keys_than_connections_spend_no_attempts() {
             let (db, log) = (test_db().await, MemoryLog::new(8));
             let inbox = setup(&db.pool).await;

@@ -1,0 +1,142 @@
+//! Runs a handler for one delivery, under the rules of a worker.
+
+use std::future::{Future, poll_fn};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::{Either, select};
+use tracing::Instrument;
+
+use super::Delivery;
+use crate::consumer::attempt::{Ended, Panic, failure_of, timed_out};
+use crate::consumer::engine::Engine;
+use crate::consumer::span;
+use crate::executor::Turn;
+use crate::failure::BoxError;
+use crate::observe::TurnEnd;
+use crate::runtime::{Timer, later};
+
+impl Delivery {
+    /// Calls `handler` and finishes the turn with its result, as [`Consumer::run`](crate::Consumer::run) does:
+    ///
+    /// - An error is retried or goes to the policy. A panic is caught, and is a transient failure.
+    /// - The handler is cancelled at its await point if it exceeds the
+    ///   [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), its partition is lost, or a handoff or shutdown
+    ///   exceeds [`drain_within`](crate::ConsumerBuilder::drain_within).
+    /// - It runs in the turn's [`span`](Self::span).
+    ///
+    /// Without a runtime, this future also does the stream's [background work](crate::Deliveries#background-work), so
+    /// await it on an executor on which your store and hooks can run.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the delivery.
+    pub async fn run<H, F, E>(mut self, handler: H)
+    where
+        H: FnOnce(Turn) -> F,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        self.unwatch();
+        // An error means that the records run again.
+        let _ = match self.call(handler).await {
+            Ok(output) => match failure_of(&self.engine.config, output) {
+                None => self.ack(),
+                Some(failure) => self.fail_as(failure),
+            },
+            Err(Interrupted::TimedOut(limit)) => self.fail_as(timed_out(limit)),
+            Err(Interrupted::Cancelled) => {
+                if let Some(span) = &self.span {
+                    span::record_failure(span, TurnEnd::Cancelled, "the turn was cancelled");
+                }
+                let ended = Ended::cancelled(self.id(), self.engine.runtime.now());
+                self.end(ended)
+            }
+        };
+    }
+
+    /// The handler's future is dropped before this returns, so that the group's next turn cannot overlap it.
+    async fn call<F: Future>(
+        &self,
+        handler: impl FnOnce(Turn) -> F,
+    ) -> Result<Result<F::Output, Panic>, Interrupted> {
+        let mut watch = Watch::new(&self.engine, &self.turn);
+        if self.engine.is_cancelled(self.claim()) {
+            return Err(Interrupted::Cancelled);
+        }
+        let work = async move { handler(self.turn.clone()).await };
+        let work = pin!(AssertUnwindSafe(work).catch_unwind().instrument(self.span()));
+        match select(work, poll_fn(|cx| watch.poll(cx))).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right((interrupted, _)) => Err(interrupted),
+        }
+    }
+}
+
+enum Interrupted {
+    Cancelled,
+    TimedOut(Duration),
+}
+
+/// Waits for a reason to drop a pending handler, and polls the stream's driver meanwhile.
+struct Watch<'a> {
+    engine: &'a Engine,
+    turn: &'a Turn,
+    cancellations_seen: u64,
+    timeout: Option<Timeout>,
+    is_registered: bool,
+}
+
+struct Timeout {
+    limit: Duration,
+    at: Instant,
+    timer: Box<dyn Timer>,
+}
+
+impl<'a> Watch<'a> {
+    fn new(engine: &'a Engine, turn: &'a Turn) -> Self {
+        let timeout = engine.options().turn_timeout.map(|limit| Timeout {
+            limit,
+            at: later(engine.runtime.now(), limit),
+            timer: engine.runtime.timer(),
+        });
+        let cancellations_seen = engine.cancellations();
+        Self { engine, turn, cancellations_seen, timeout, is_registered: false }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Interrupted> {
+        let Self { engine, turn, .. } = *self;
+        if let Some(driver) = engine.stream_driver() {
+            driver.register_turn(turn.id(), cx.waker());
+            self.is_registered = true;
+        }
+        engine.drive_stream();
+        let seen = std::mem::replace(&mut self.cancellations_seen, engine.cancellations());
+        if engine.is_closed()
+            || seen != self.cancellations_seen && engine.is_cancelled(turn.claim())
+        {
+            return Poll::Ready(Interrupted::Cancelled);
+        }
+        let Some(Timeout { limit, at, timer }) = &mut self.timeout else { return Poll::Pending };
+        loop {
+            ready!(timer.poll_at(*at, cx));
+            let now = engine.runtime.now();
+            *at = later(*at, engine.excluded_time.take(turn.id(), now));
+            if *at <= now {
+                return Poll::Ready(Interrupted::TimedOut(*limit));
+            }
+        }
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        if self.is_registered
+            && let Some(driver) = self.engine.stream_driver()
+        {
+            driver.remove_turn(self.turn.id());
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! The message of each warning.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::status::ISOLATION_REMEDIES;
+use super::warning::Warning;
+use crate::types::GroupKey;
+
+fn describe_limits(retain_for: Option<Duration>, retain_bytes: Option<u64>) -> String {
+    let time = retain_for.map(|time| format!("{time:?}"));
+    let size = retain_bytes.map(|bytes| format!("{bytes} bytes"));
+    time.into_iter().chain(size).collect::<Vec<_>>().join(", ")
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::KeysNearlyUnique { records, keys } => write!(
+                f,
+                "about {keys} different keys in {records} records: only records with equal \
+                 keys are ordered; check that the key contains only the entity's id"
+            ),
+            Self::GroupDominates { group, records, of_group } => write!(
+                f,
+                "key \"{group}\" has at least {of_group} of {records} records: a key \
+                 runs one turn at a time, so more concurrency will not help; use a finer key \
+                 or `batch`"
+            ),
+            Self::LogRemoved { log } => write!(
+                f,
+                "log \"{log}\" was deleted or can no longer be read as a source; its unfinished and parked \
+                 records will not run; continuing with the other logs"
+            ),
+            Self::PartitionsChanged { log, from, to, ordered } => {
+                write!(
+                    f,
+                    "log \"{log}\" has changed from {from} to {to} partitions, so keys have moved: "
+                )?;
+                f.write_str(if *ordered {
+                    "their new records wait at a barrier until the older ones are finished"
+                } else {
+                    "their new records can overtake older ones that are unfinished or parked; to keep the \
+                     order, stop the producers and drain the subscription before such a change, or use a barrier"
+                })
+            }
+            Self::BarrierWaits { partition, group, offset, barrier, groups, for_how_long } => {
+                write!(
+                    f,
+                    "partition {partition}: after a resize, {} has waited at offset {offset} for {for_how_long:.0?}, \
+                 behind {barrier}; keys that wait for that partition: {groups}; {}",
+                    GroupName(group),
+                    if barrier.parked {
+                        "redrive or discard the key"
+                    } else {
+                        "check why it does not advance"
+                    }
+                )
+            }
+            Self::BarrierUnavailable { partition, error } => {
+                write!(
+                    f,
+                    "partition {partition}: cannot check the barriers of a resize, retrying: {error}"
+                )
+            }
+            Self::ReplaySkipped { partition, offset } => write!(
+                f,
+                "partition {partition}: the inbox skips records that it has already applied, such as offset {offset}; \
+                 that is expected after a crash; to apply records again, seek with `Inbox::seek` or call `Inbox::forget`"
+            ),
+            Self::EventIdReused { partition, offset } => write!(
+                f,
+                "partition {partition}: the inbox skipped offset {offset}, because it has applied an event with the same \
+                 id and another key; give each event its own id, and do not copy the event id header to derived records"
+            ),
+            Self::NoWorkers => f.write_str(
+                "no worker is connected, so no turn runs; start a worker with the lease server's folder",
+            ),
+            Self::LeaseLost { partition, offset, worker, cause, .. } => write!(
+                f,
+                "partition {partition}: worker {worker} lost its lease on offset {offset}: {cause}"
+            ),
+            Self::PartitionsUnread { partitions, why } => {
+                write!(f, "{} partitions are not being read: {why}", partitions.len())
+            }
+            Self::NothingAssigned => f.write_str(
+                "this member has no partitions: there are more members than partitions; it \
+                 stays on standby",
+            ),
+            Self::BacklogSkipped { partition, from, to } => write!(
+                f,
+                "partition {partition}: no committed offset; starting at offset {to}, which skips \
+                 offsets {from}..{to}; if the subscription is not new, its offsets expired or were \
+                 deleted: reset them to process these records"
+            ),
+            Self::CommitFailed { error } => write!(f, "cannot commit progress, retrying: {error}"),
+            Self::GroupParked { partition, offset, group } => write!(
+                f,
+                "partition {partition}: {} is parked from offset {offset}, because waiting keys fill the \
+                 partition; redrive it when the failure is fixed",
+                GroupName(group)
+            ),
+            Self::GroupHot { partition, group, arrivals_per_second, service_time } => write!(
+                f,
+                "partition {partition}: {} is hot: {arrivals_per_second} records arrive per second, and each \
+                 takes {service_time:?}; use a finer key, `batch` or a faster handler",
+                GroupName(group)
+            ),
+            Self::GroupIsolated { partition, group, offset, records, service_time } => {
+                let group = GroupName(group);
+                write!(
+                    f,
+                    "partition {partition}: {group} is isolated at offset {offset}, because "
+                )?;
+                match service_time {
+                    Some(time) => write!(f, "it has {records} records that take {time:?} each")?,
+                    None => write!(f, "{records} records wait for that one")?,
+                }
+                f.write_str("; its backlog stays in the log, and the other keys continue")
+            }
+            Self::GroupRejoined { partition, group } => write!(
+                f,
+                "partition {partition}: {} has caught up and is no longer isolated",
+                GroupName(group)
+            ),
+            Self::IsolationFull { partition, at_barrier: groups @ 1.., .. } => write!(
+                f,
+                "partition {partition}: more keys lag than can be isolated, so newer records wait for them; after a \
+                 resize, {groups} keys wait at a barrier for their earlier records; redrive or discard them if they \
+                 are parked, or raise `budget`"
+            ),
+            Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
+                f,
+                "partition {partition}: more keys lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
+                 wait for them; {ISOLATION_REMEDIES}"
+            ),
+            Self::IsolationDiscarded { partition, next, why } => write!(
+                f,
+                "partition {partition}: delivering every record from offset {next} again: the cursors of \
+                 isolated keys cannot be used, because {why}"
+            ),
+            Self::CrashLoop { partition, below } => write!(
+                f,
+                "partition {partition}: repeated unclean stops; records below offset {below} run more slowly, to find \
+                 one that crashes the process"
+            ),
+            Self::OutputsDiscarded { partition, error } => write!(
+                f,
+                "partition {partition}: dropping its unsent outputs, and running its uncommitted records again: {error}"
+            ),
+            Self::CatchUpWaits { log, error } => write!(
+                f,
+                "cannot read the backlog of isolated keys from log \"{log}\", retrying: {error}"
+            ),
+            Self::RetentionNear { partition, group, offset } => write!(
+                f,
+                "partition {partition}: retention will soon delete the backlog of isolated {}, which is at \
+                 offset {offset}; unblock the key or increase the retention",
+                GroupName(group)
+            ),
+            Self::ProgressFull { partition, groups } => write!(
+                f,
+                "partition {partition}: reading is paused, because {groups} blocked or retrying keys \
+                 leave too many holes in its progress; fix their failures or set `park_when_full`"
+            ),
+            Self::Skipped { partition, from, to } => write!(
+                f,
+                "partition {partition}: skipped offsets {from}..{to}, because retention \
+                 deleted unprocessed records; increase the retention or reduce the lag"
+            ),
+            Self::HeldBack { partition, groups, records } => write!(
+                f,
+                "partition {partition}: {groups} blocked or retrying keys hold {records} \
+                 records, over half of its share of the budget; other keys stall when it is full, unless \
+                 these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
+            ),
+            Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
+                write!(f, "partition {partition}: offset {offset}")?;
+                if let Some(group) = group {
+                    write!(f, " of key \"{group}\"")?;
+                }
+                write!(f, " has failed {attempts} times")?;
+                if *attempts_max < u32::MAX {
+                    write!(f, " of {attempts_max}")?;
+                }
+                write!(f, ": {error}")
+            }
+            Self::Failed { partition, offset, group, becomes, error } => {
+                write!(f, "partition {partition}: offset {offset}")?;
+                if let Some(group) = group {
+                    write!(f, " of key \"{group}\"")?;
+                }
+                write!(f, " {becomes}: {error}")
+            }
+            Self::ClaimWaits { partition, error } => {
+                write!(f, "cannot claim partition {partition}, retrying: {error}")
+            }
+            Self::StartWaits { error } => {
+                write!(f, "cannot resolve start offsets, retrying: {error}")
+            }
+            Self::ControlsUnread { error } => {
+                write!(f, "cannot read the stored pauses and limits: {error}")
+            }
+            Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
+            Self::LettersRefused { log, error } => write!(
+                f,
+                "cannot write to dead-letter log \"{log}\", so the keys of failed records \
+                 wait: {error}"
+            ),
+            Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
+                let limits = describe_limits(*retain_for, *retain_bytes);
+                write!(
+                    f,
+                    "dead-letter log \"{log}\" has limited retention ({limits}) and can delete records before \
+                     they are redriven; remove the limit (on Kafka: retention.ms=-1, retention.bytes=-1)"
+                )
+            }
+            Self::SourceCompacted { log } => write!(
+                f,
+                "log \"{log}\" is compacted, and a restart cannot tell removed records from a changed `tenant` or \
+                 `ordering_key` function: it may repeat records, or stop under `exactly_once`; set \
+                 `trust_function_names`, and rename the function whenever it changes"
+            ),
+            Self::OverflowRetention { log, retain_for, retain_bytes } => write!(
+                f,
+                "overflow log \"{log}\" has limited retention ({}): if it deletes progress while the subscription \
+                 is stopped, `exactly_once` cannot continue without repeating outputs; make the limit exceed any \
+                 downtime, or remove it (on Kafka: retention.ms=-1, retention.bytes=-1)",
+                describe_limits(*retain_for, *retain_bytes)
+            ),
+            Self::DeadLetterIndexLarge { records, bytes } => write!(
+                f,
+                "the index of {records} dead letters and parked records takes {} MiB of memory outside the budget, \
+                 and grows with each key that fails; fix the failures, then redrive or discard the records",
+                bytes >> 20
+            ),
+            Self::DeadLettersLost { partition, log } => write!(
+                f,
+                "partition {partition}: dead letters were deleted from log \"{log}\" before they were \
+                 redriven; check its retention"
+            ),
+            Self::DeadLettersRetired { partition, log, next, first, records } => write!(
+                f,
+                "partition {partition}: progress was reset to offset {next}; {records} dead letters in log \
+                 \"{log}\" were retired, and their records are delivered again; moving the progress beyond \
+                 offset {first} would skip them"
+            ),
+            Self::DeadLettersRestored { partition, log, records } => write!(
+                f,
+                "partition {partition}: a seek or retention skipped the replay of {records} dead letters; they are \
+                 back in log \"{log}\"; redrive or discard them"
+            ),
+            Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
+                f,
+                "partition {partition}: progress uses {bytes} of {bytes_max} bytes, because \
+                 many records have finished above unfinished offset {next}; the partition \
+                 stalls at the limit; check that record or set `park_when_full`"
+            ),
+            Self::TenantIsolated { partition, tenant, offset, records } => write!(
+                f,
+                "partition {partition}: tenant \"{tenant}\" is isolated at offset {offset}, because {records} or \
+                 more of its records wait; its backlog stays in the log, and the other tenants continue"
+            ),
+            Self::TenantRejoined { partition, tenant } => write!(
+                f,
+                "partition {partition}: tenant \"{tenant}\" has caught up and is no longer isolated"
+            ),
+            Self::CircuitOpened { error, tenant: Some(tenant) } => write!(
+                f,
+                "circuit breaker of tenant \"{tenant}\" opened: it runs only probes, and its failures spend no \
+                 attempts, until its turns succeed again; last error: {error}"
+            ),
+            Self::CircuitOpened { error, tenant: None } => write!(
+                f,
+                "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
+                 succeed again; last error: {error}"
+            ),
+            Self::TurnSlow { partition, offset, group, for_how_long } => write!(
+                f,
+                "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
+                 key's later records wait for it; if the handler hangs, set a timeout",
+                GroupName(group)
+            ),
+            Self::DeliveryDropped { partition, offset, group } => write!(
+                f,
+                "partition {partition}: the delivery of {} at offset {offset} was dropped without a result, and is \
+                 delivered again; use `Delivery::run`, or call `complete` on every path",
+                GroupName(group)
+            ),
+            Self::ConsumerDropped { records } => write!(
+                f,
+                "consumer dropped without a shutdown; up to {records} finished records are not committed, and will \
+                 be redelivered; await `Deliveries::close` or `Handle::shutdown` first"
+            ),
+            Self::StreamNotPolled { for_how_long } => write!(
+                f,
+                "the stream was not polled for {for_how_long:.0?}, which delays commits and handoffs; handle \
+                 deliveries with `Delivery::run`, or set `runtime`"
+            ),
+            Self::HandlerBlocks { for_how_long } => write!(
+                f,
+                "the handler blocks its thread for {for_how_long:.0?}, so turns on that thread run one at a time; \
+                 use `run_blocking`, or move the blocking call to a thread pool"
+            ),
+            Self::PartitionWaits { partition, offset, group, state } => write!(
+                f,
+                "partition {partition} is not read further, because its executor waits for {} at offset {offset} \
+                 ({state}); resume the key, fix its failure or skip its record",
+                GroupName(group)
+            ),
+            Self::EndWaits { group, tenant } => {
+                match tenant {
+                    Some(tenant) => write!(f, "tenant \"{tenant}\"")?,
+                    None => write!(f, "{}", GroupName(group))?,
+                }
+                f.write_str(" is paused; if it has records, this run does not end until it is resumed")
+            }
+            Self::SettingIgnored { setting, remedy } => {
+                write!(f, "`{setting}` does not apply to a custom `executor`; {remedy}")
+            }
+            Self::ProgressLeftBehind { partition, next } => write!(
+                f,
+                "partition {partition} starts as in a new subscription: the custom store has no progress, although \
+                 the log's own store is at offset {next}; seek to that offset, or copy the progress with \
+                 `SubscriptionOffsets::copy_to` before the first run"
+            ),
+            Self::TurnStuck { partition, offset, group, for_how_long } => {
+                write!(f, "partition {partition}: the turn at offset {offset}")?;
+                if let Some(group) = group {
+                    write!(f, " of key \"{group}\"")?;
+                }
+                write!(
+                    f,
+                    " has been stuck for {for_how_long:?} and cannot be cancelled: its handler \
+                     blocks the thread, or its delivery was not acknowledged"
+                )
+            }
+        }
+    }
+}
+
+/// Formats as `key "order-7"`.
+struct GroupName<'a>(&'a Option<GroupKey>);
+
+impl fmt::Display for GroupName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(group) => write!(f, "key \"{group}\""),
+            None => f.write_str("(no key)"),
+        }
+    }
+}
