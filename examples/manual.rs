@@ -11,6 +11,12 @@ mod manual {
     #[doc = include_str!("../docs/consuming.md")]
     struct Consuming;
 
+    #[doc = include_str!("../docs/stream.md")]
+    struct Stream;
+
+    #[doc = include_str!("../docs/slots.md")]
+    struct Slots;
+
     #[doc = include_str!("../docs/outputs.md")]
     struct Outputs;
 
