@@ -107,7 +107,8 @@ async fn run_member(args: &Args, member: Consumer, work: Arc<Work>) -> Result<()
         return deliveries
             .try_for_each_concurrent(args.concurrency(), |delivery| async {
                 let result = work.handle(&delivery).await;
-                Ok(delivery.finish(result)?)
+                delivery.complete(result);
+                Ok(())
             })
             .await;
     }

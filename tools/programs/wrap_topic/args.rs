@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// One queue per key, or a fixed number of serial slots that keys share
     #[arg(long, value_enum, default_value_t = Executor::Chains)]
     executor: Executor,
+    /// Consume through the stream API instead of a handler
+    #[arg(long)]
+    pub(crate) stream: bool,
     /// The rebalance protocol; all members of a subscription must use the same
     #[arg(long, value_enum, default_value_t = ProtocolName::Cooperative)]
     protocol: ProtocolName,

@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::future::{Either, select};
+use futures::{FutureExt, TryStreamExt};
 use procession::{CircuitBreaker, Consumer, Handle, Tokio};
 
 use args::Args;
@@ -67,7 +68,7 @@ async fn run(args: &Args) -> Result<(), BoxError> {
 
     let started = Instant::now();
     let watch = watch::watch(log.clone(), args.subscription.clone(), Arc::clone(&work));
-    let run = consume(consumer, Arc::clone(&work));
+    let run = consume(consumer, Arc::clone(&work), args.stream);
     let outcome = match select(Box::pin(run), Box::pin(watch)).await {
         Either::Left((outcome, _)) => outcome,
         Either::Right((never, _)) => match never {},
@@ -79,13 +80,16 @@ async fn run(args: &Args) -> Result<(), BoxError> {
     outcome
 }
 
-async fn consume(consumer: Consumer, work: Arc<Work>) -> Result<(), BoxError> {
-    consumer
-        .run(move |turn| {
-            let work = Arc::clone(&work);
-            async move { work.handle(&turn).await }
-        })
-        .await?;
+async fn consume(consumer: Consumer, work: Arc<Work>, as_stream: bool) -> Result<(), BoxError> {
+    let handler = move |turn| {
+        let work = Arc::clone(&work);
+        async move { work.handle(&turn).await }
+    };
+    if as_stream {
+        consumer.stream().try_for_each_concurrent(None, |it| it.run(&handler).map(Ok)).await?;
+    } else {
+        consumer.run(handler).await?;
+    }
     Ok(())
 }
 
