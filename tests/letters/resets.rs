@@ -168,3 +168,22 @@ fn a_checkpoint_that_an_older_version_carried_along_reports_no_loss() {
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.warnings_with("were deleted"), 0);
 }
+
+#[test]
+fn an_offset_that_another_client_commits_beyond_parked_records_is_reported_once() {
+    let (shop, parked) = shop(&["b:0", "c:1"]);
+    let run = || shop.run(Policy::park(parked.clone())).unwrap();
+    run();
+    run();
+    shop.send(3..6);
+    reset(&shop, 18);
+    run();
+    run();
+    assert_eq!(shop.warnings_with("another client has committed an offset while 2 keys"), 1);
+    assert_eq!(shop.warnings_with("seek the partition to offset 1 "), 1);
+    shop.fix_handler();
+    reset(&shop, 1);
+    run();
+    assert_eq!(shop.done_of("b"), ["0", "1", "2", "3", "4", "5"]);
+    assert_eq!(shop.warnings_with("another client"), 1);
+}

@@ -110,7 +110,11 @@ impl Batch {
         let longest = self.work.iter().max().map_or(1, |time| time.as_nanos().max(1));
         let fits = u128::from(self.records) * within.as_nanos() / longest;
         let fits = u64::try_from(fits).unwrap_or(u64::MAX);
-        if longest > within.as_nanos() {
+        let total: u128 = self.work.iter().map(Duration::as_nanos).sum();
+        if bounds.within.is_none() && 2 * total < longest * self.work.len() as u128 {
+            // Most slots were idle, as when the records of a key are adjacent. A larger batch has more keys.
+            self.size = self.size.max(2 * self.records);
+        } else if longest > within.as_nanos() {
             self.size = fits.clamp(self.size / 2, self.size);
         } else if self.records >= self.size {
             self.size = fits.min(self.size.saturating_mul(2));

@@ -99,7 +99,7 @@ impl SlotsOptions {
     /// The target for a batch's total handler time in its busiest slot. The default is 16 times the
     /// batch's slowest turn, and at least 50 ms, which keeps the slots in use at any handler time. After a
     /// slower batch the size shrinks, to no less than half. After a full and faster one it grows,
-    /// to no more than double.
+    /// to no more than double. Without this setting, it also grows while less than half of the slots are in use.
     ///
     /// Only running turns count. Backoff and waiting for the concurrency limit do not.
     #[must_use]

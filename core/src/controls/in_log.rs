@@ -14,7 +14,7 @@ use super::encoding::escape;
 use crate::dead_letter::{append_one, for_each};
 use crate::log::{Log, Position, Version};
 use crate::sync::{Mutex, lock};
-use crate::types::{Offset, Partition, Record, Stored};
+use crate::types::{Fingerprint, Offset, Partition, Record, Stored};
 use crate::{Error, ErrorKind};
 
 const PARTITION: Partition = Partition::new(0);
@@ -29,6 +29,8 @@ pub(crate) struct ControlLog {
 #[derive(Clone, Default)]
 struct Read {
     next: Offset,
+    /// The newest record below it.
+    last: Option<Fingerprint>,
     entries: BTreeMap<String, String>,
 }
 
@@ -42,6 +44,17 @@ impl ControlLog {
         self.log.end(PARTITION, position).await?.ok_or_else(|| {
             Error::new(ErrorKind::NotFound, format!("read log \"{}\"", self.log.info().name))
         })
+    }
+
+    /// Whether the log, which ends at `end`, has lost records that were read. It may have grown again since.
+    async fn is_truncated(&self, read: &Read, end: Offset) -> Result<bool, Error> {
+        let Some(last) = read.last.filter(|_| read.next <= end) else { return Ok(end < read.next) };
+        let mut differs = false;
+        let compare = |stored| differs = Fingerprint::of(&stored) != last;
+        match for_each(&*self.log, PARTITION, last.offset, last.offset.after(), compare).await {
+            Err(error) if error.kind() != ErrorKind::Trimmed => Err(error),
+            _ => Ok(differs),
+        }
     }
 
     fn apply(&self, entries: &mut BTreeMap<String, String>, stored: &Stored) {
@@ -58,19 +71,25 @@ impl ControlLog {
 #[async_trait]
 impl ControlStore for ControlLog {
     async fn load(&self) -> Result<BTreeMap<String, String>, Error> {
-        let end = self.offset_at(Position::End).await?;
         let mut read = lock(&self.read).clone();
-        if read.next == end {
+        let end = self.offset_at(Position::End).await?;
+        if self.is_truncated(&read, end).await? {
+            tracing::warn!(
+                "log \"{}\" has lost its newest records; the pauses and limits that remain in it apply, so repeat \
+                 any recent change",
+                self.log.info().name
+            );
+            read = Read::default();
+        } else if read.next == end {
             return Ok(read.entries);
         }
-        if end < read.next {
-            // The log was recreated.
-            read = Read::default();
-        }
         let from = read.next.max(self.offset_at(Position::Earliest).await?);
-        let apply = |stored| self.apply(&mut read.entries, &stored);
+        let apply = |stored| {
+            read.last = Some(Fingerprint::of(&stored));
+            self.apply(&mut read.entries, &stored);
+        };
         for_each(&*self.log, PARTITION, from, end, apply).await?;
-        *lock(&self.read) = Read { next: end, entries: read.entries.clone() };
+        *lock(&self.read) = Read { next: end, ..read.clone() };
         Ok(read.entries)
     }
 

@@ -12,6 +12,7 @@ use super::expiry::is_release;
 use super::index::{IndexBuilder, PartitionIndex};
 use super::letter::Letter;
 use super::renames::Renames;
+use super::replaced::{Replaced, Sources};
 use super::scan::{append_all, append_one, end_of, for_each};
 use super::selector::{Listed, Whose};
 use super::tenants::{StoredTenant, Tenancy, TenantFunctions};
@@ -130,6 +131,16 @@ pub struct GroupLetters {
     pub tenant: Option<GroupKey>,
     /// The offset of its last letter in the dead-letter log.
     last: Offset,
+    pub(super) replaced: Option<Replaced>,
+}
+
+impl GroupLetters {
+    /// Whether the log that its records came from was replaced by a mirror, or by a new log of the same name. They can
+    /// then be shown and discarded, but not redriven.
+    #[must_use]
+    pub const fn is_source_replaced(&self) -> bool {
+        self.replaced.is_some()
+    }
 }
 
 /// Formats one line, such as `"case-7": 3 parked, from offset 18 of partition 0: no such case`.
@@ -155,7 +166,8 @@ impl fmt::Display for GroupLetters {
 impl From<&GroupLetters> for Whose {
     fn from(waiting: &GroupLetters) -> Self {
         let (origin, last) = (Arc::clone(&waiting.origin), (waiting.first.0, waiting.last));
-        let entry = Some(Listed { origin, last, letters: waiting.letters });
+        let (letters, is_source_replaced) = (waiting.letters, waiting.is_source_replaced());
+        let entry = Some(Listed { origin, last, letters, is_source_replaced });
         Self { group: waiting.group.clone(), entry }
     }
 }
@@ -213,8 +225,9 @@ impl Letters {
     /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
         let (mut groups, mut functions) = (Vec::new(), TenantFunctions::default());
+        let mut sources = Sources::default();
         for (partition, end) in self.ends().await? {
-            let indexes = self.indexes(partition, end).await?;
+            let indexes = self.indexes(partition, end, &mut sources).await?;
             let mut heads = BTreeMap::new();
             self.letters(partition, end, &indexes, |stored, letter, index| {
                 let (at, group) = (stored.offset, letter.stored.key().cloned());
@@ -230,6 +243,7 @@ impl Letters {
                         ordered: index.is_requested(at, &letter),
                         tenant: None,
                         last: state.last,
+                        replaced: None,
                         head: with_updates(index, at, letter),
                     };
                     (entry, None)
@@ -241,6 +255,8 @@ impl Letters {
             functions.extend(indexes.functions);
         }
         groups.sort_by(|(a, _), (b, _)| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
+        let replaced = sources.replaced();
+        groups.iter_mut().for_each(|(entry, _)| entry.replaced = replaced.get(&entry.origin));
         functions.settle();
         self.select_tenant(groups, &functions)
     }
@@ -317,7 +333,7 @@ impl Letters {
         };
         let mut found = Vec::new();
         for (partition, end) in self.ends().await? {
-            let indexes = self.indexes(partition, end).await?;
+            let indexes = self.indexes(partition, end, &mut Sources::default()).await?;
             self.letters(partition, end, &indexes, |stored, letter, index| {
                 if is_selected(&letter) {
                     found.push((
@@ -348,8 +364,9 @@ impl Letters {
     /// ignored.
     ///
     /// # Errors
-    /// Fails with [`NotFound`](ErrorKind::NotFound) if a key has no letters, or with the log's
-    /// error if it cannot be read or written.
+    /// Fails with [`NotFound`](ErrorKind::NotFound) if a key has no letters, with
+    /// [`Mismatch`](ErrorKind::Mismatch) if all come from a [replaced](GroupLetters::is_source_replaced) log, or with
+    /// the log's error if it cannot be read or written.
     pub async fn redrive(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.command(whose.into(), ControlRecord::Redrive).await
     }
@@ -379,6 +396,7 @@ impl Letters {
         if entries.is_empty() {
             return Err(self.not_found(group));
         }
+        self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
         if entries.iter().any(|it| !it.kind.holds()) {
             let hint = "the key is not held, so newer records may have run; redrive or discard its letters";
             return Err(refused(hint).in_group(key));
@@ -401,14 +419,15 @@ impl Letters {
             .collect();
         let skipped = skips.len() as u64;
         append_all(&*self.log, skips).await?;
-        self.command_each(&entries, ControlRecord::Redrive).await.map(|_| skipped)
+        self.command_each(entries, ControlRecord::Redrive).await.map(|_| skipped)
     }
 
     /// Requests a [redrive](Self::redrive) of every group, and returns the number of letters, which
     /// may be 0.
     ///
     /// # Errors
-    /// Fails if the log cannot be read or written.
+    /// Fails if the log cannot be read or written. Letters of a [replaced](GroupLetters::is_source_replaced) log are
+    /// left out; if there are no others, it fails with [`Mismatch`](ErrorKind::Mismatch).
     pub async fn redrive_all(&self) -> Result<u64, Error> {
         self.command_all(ControlRecord::Redrive).await
     }
@@ -482,7 +501,10 @@ impl Letters {
         control: impl Fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
         let Whose { group, entry } = whose;
-        if let Some(Listed { origin, last: (partition, _), letters }) = entry {
+        if let Some(Listed { origin, last: (partition, _), letters, is_source_replaced }) = entry {
+            if is_source_replaced && is_redrive(&control) {
+                return Err(self.source_replaced());
+            }
             let control = control(Target::Group(group), None).write(&origin);
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
@@ -492,17 +514,9 @@ impl Letters {
             if entries.is_empty() {
                 return Err(self.not_found(group));
             }
-            return self.command_each(&entries, control).await;
+            return self.command_each(entries, control).await;
         }
-        let mut letters = 0;
-        for (partition, end) in self.ends().await? {
-            for (key, index) in self.indexes(partition, end).await?.by_origin {
-                let Some(state) = index.group(&group) else { continue };
-                letters += state.letters;
-                let control = control(Target::Group(group.clone()), Some(end));
-                append_one(&*self.log, partition, control.write(&key)).await?;
-            }
-        }
+        let letters = self.command_origins(Target::Group(group.clone()), control).await?;
         if letters == 0 {
             return Err(self.not_found(group));
         }
@@ -512,9 +526,12 @@ impl Letters {
     /// Writes a command for the listed letters of each group. Every release reads those, unlike one for a tenant.
     async fn command_each(
         &self,
-        entries: &[GroupLetters],
+        mut entries: Vec<GroupLetters>,
         control: impl Fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
+        if is_redrive(&control) {
+            self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
+        }
         let records = entries.iter().map(|entry| {
             let control = control(Target::Group(entry.group.clone()), Some(entry.last.after()));
             (entry.first.0, control.write(&entry.origin))
@@ -535,20 +552,51 @@ impl Letters {
                     format!("tenant \"{tenant}\" has no unfinished dead letters; check its name");
                 return Err(self.error(ErrorKind::NotFound).with_hint(hint));
             }
-            return self.command_each(&entries, control).await;
+            return self.command_each(entries, control).await;
         }
-        let mut letters = 0;
+        self.command_origins(Target::All, control).await
+    }
+
+    /// Writes a command for each source partition in which `target` has letters, and returns their number.
+    async fn command_origins(
+        &self,
+        target: Target,
+        control: impl Fn(Target, Option<Offset>) -> ControlRecord,
+    ) -> Result<u64, Error> {
+        let (mut origins, mut sources) = (Vec::new(), Sources::default());
         for (partition, end) in self.ends().await? {
-            let control = control(Target::All, Some(end));
-            for (key, index) in self.indexes(partition, end).await?.by_origin {
-                let here: u64 = index.groups().map(|(_, state)| state.letters).sum();
-                if here > 0 {
-                    append_one(&*self.log, partition, control.write(&key)).await?;
+            for (key, index) in self.indexes(partition, end, &mut sources).await?.by_origin {
+                let letters = match &target {
+                    Target::All => index.groups().map(|(_, state)| state.letters).sum(),
+                    Target::Group(group) => index.group(group).map_or(0, |state| state.letters),
+                };
+                if letters > 0 {
+                    origins.push((key, partition, end, letters));
                 }
-                letters += here;
             }
         }
-        Ok(letters)
+        if is_redrive(&control) {
+            let replaced = sources.replaced();
+            self.keep_redrivable(&mut origins, |(key, ..)| replaced.get(key).is_some())?;
+        }
+        for (key, partition, end, _) in &origins {
+            let record = control(target.clone(), Some(*end)).write(key);
+            append_one(&*self.log, *partition, record).await?;
+        }
+        Ok(origins.iter().map(|(.., letters)| letters).sum())
+    }
+
+    /// Removes what belongs to a replaced source. Fails if that is all.
+    fn keep_redrivable<T>(
+        &self,
+        selected: &mut Vec<T>,
+        is_replaced: impl Fn(&T) -> bool,
+    ) -> Result<(), Error> {
+        if !selected.is_empty() && selected.iter().all(&is_replaced) {
+            return Err(self.source_replaced());
+        }
+        selected.retain(|it| !is_replaced(it));
+        Ok(())
     }
 
     async fn annotate(
@@ -558,7 +606,7 @@ impl Letters {
     ) -> Result<(), Error> {
         let (partition, at) = place;
         let end = end_of(&*self.log, partition, Position::End).await?;
-        let indexes = self.indexes(partition, end).await?;
+        let indexes = self.indexes(partition, end, &mut Sources::default()).await?;
         let mut origin = None;
         self.letters(partition, end, &indexes, |stored, letter, _| {
             if stored.offset == at {
@@ -583,26 +631,38 @@ impl Letters {
     }
 
     /// Builds the index of every source partition that is stored in `partition`, below `to`.
-    async fn indexes(&self, partition: Partition, to: Offset) -> Result<Indexes, Error> {
+    async fn indexes(
+        &self,
+        partition: Partition,
+        to: Offset,
+        sources: &mut Sources,
+    ) -> Result<Indexes, Error> {
         for _ in 1..READS_MAX {
-            match self.read_indexes(partition, to).await {
+            match self.read_indexes(partition, to, sources).await {
                 Err(error) if error.kind() == ErrorKind::Trimmed => {}
                 result => return result,
             }
         }
-        self.read_indexes(partition, to).await
+        self.read_indexes(partition, to, sources).await
     }
 
-    async fn read_indexes(&self, partition: Partition, to: Offset) -> Result<Indexes, Error> {
+    async fn read_indexes(
+        &self,
+        partition: Partition,
+        to: Offset,
+        sources: &mut Sources,
+    ) -> Result<Indexes, Error> {
         let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        let (mut builders, mut functions) = self.control_records(partition, from..to).await?;
+        let (mut builders, mut functions) =
+            self.control_records(partition, from..to, sources).await?;
         if builders.keys().any(|key| self.renames.is_former(key.log)) {
             // The records before the first claim under a new identity were read under the former one.
-            (builders, functions) = self.control_records(partition, from..to).await?;
+            (builders, functions) = self.control_records(partition, from..to, sources).await?;
         }
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
                 let key = (*letter.origin).clone();
+                sources.note_letter(&key, stored.log_time);
                 builders.entry(key).or_insert_with_key(new_builder).see(stored.offset, &letter);
             }
         })
@@ -627,6 +687,7 @@ impl Letters {
         &self,
         partition: Partition,
         Range { start: from, end: to }: Range<Offset>,
+        sources: &mut Sources,
     ) -> Result<(BTreeMap<Key, IndexBuilder>, TenantFunctions), Error> {
         let (mut builders, mut functions) = (BTreeMap::new(), TenantFunctions::default());
         for_each(&*self.log, partition, from, to, |stored| {
@@ -635,6 +696,7 @@ impl Letters {
                 let builder = builders.entry(key).or_insert_with_key(new_builder);
                 match control {
                     ControlRecord::Claimed { epoch } => {
+                        sources.note_claim(&*self.log, &builder.index().key, &stored);
                         functions.note(&builder.index().key, epoch, &stored);
                     }
                     ControlRecord::Snapshot { from, epoch } if is_release(&stored) => {
@@ -671,6 +733,15 @@ impl Letters {
         .await
     }
 
+    fn source_replaced(&self) -> Error {
+        let operation = format!("redrive dead letters in log \"{}\"", self.log.info().name);
+        Error::new(ErrorKind::Mismatch, operation).with_hint(
+            "their source log was replaced by a mirror or by a new log of the same name, so no consumer would run \
+             them; seek back to their records in the new log or send them again, and then discard them; if a \
+             consumer still reads the old log, restart it",
+        )
+    }
+
     fn not_found(&self, group: Option<GroupKey>) -> Error {
         let hint = "the key has no unfinished dead letters; list the log to see which keys do";
         group.into_iter().fold(self.error(ErrorKind::NotFound).with_hint(hint), Error::in_group)
@@ -679,6 +750,10 @@ impl Letters {
     fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("find dead letters in log \"{}\"", self.log.info().name))
     }
+}
+
+fn is_redrive(control: impl Fn(Target, Option<Offset>) -> ControlRecord) -> bool {
+    matches!(control(Target::All, None), ControlRecord::Redrive(..))
 }
 
 fn new_builder(key: &Key) -> IndexBuilder {

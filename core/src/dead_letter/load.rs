@@ -1,17 +1,20 @@
 //! Loads the dead-letter state of many source partitions in shared passes over the log.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
 use futures::FutureExt;
 
+use super::admin::{GroupLetters, Letters};
 use super::batcher::Batcher;
 use super::control::ControlRecord;
 use super::expiry::release;
 use super::index::{Group, IndexBuilder, PartitionIndex};
 use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
+use super::replaced::{ReplacedLetters, Sources};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use super::summary::{Epochs, Summary};
 use super::tenants::with_tenant_function;
@@ -34,11 +37,17 @@ pub(crate) struct Loader {
     log: Arc<dyn Log>,
     locating: Batcher<Arc<Key>, Partition>,
     loading: Batcher<LoadRequest, LoadedIndex>,
+    finding_replaced: Batcher<(), Arc<[GroupLetters]>>,
 }
 
 impl Loader {
     pub(crate) const fn new(log: Arc<dyn Log>) -> Self {
-        Self { log, locating: Batcher::new(), loading: Batcher::new() }
+        Self {
+            log,
+            locating: Batcher::new(),
+            loading: Batcher::new(),
+            finding_replaced: Batcher::new(),
+        }
     }
 
     pub(crate) fn log(&self) -> &dyn Log {
@@ -57,6 +66,32 @@ impl Loader {
         let log = Arc::clone(&self.log);
         let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
         found.await.map_err(retry_if_trimmed)
+    }
+
+    /// The letters of the subscription's replaced sources that the owner of `key`, one of `count` partitions, reports.
+    pub(crate) async fn replaced(
+        &self,
+        key: &Key,
+        count: NonZeroU32,
+    ) -> Result<Vec<ReplacedLetters>, Error> {
+        let log = Arc::clone(&self.log);
+        let find = |requests: Vec<()>| {
+            async move { Ok(vec![list_replaced(log).await?; requests.len()]) }.boxed()
+        };
+        let all = self.finding_replaced.submit((), find).await.map_err(retry_if_trimmed)?;
+        let own = all.iter().filter(|GroupLetters { origin, .. }| {
+            origin.subscription == key.subscription
+                && origin.log != key.log
+                && origin.partition.get() % count == key.partition.get()
+        });
+        let describe = |it: &GroupLetters| {
+            Some(ReplacedLetters {
+                cause: it.replaced?,
+                letters: it.letters,
+                is_held: it.kind.holds(),
+            })
+        };
+        Ok(own.filter_map(describe).collect())
     }
 
     /// The records of a new summary for each request. It joins no batch, so it delays no claim.
@@ -264,12 +299,10 @@ pub(crate) struct LoadedIndex {
 /// The partition that stores each key's dead letters. They stay there when the log gains
 /// partitions, so a new key costs a pass over the whole log.
 async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>, Error> {
-    let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
+    let spans = whole(&*log).await?;
     let mut partitions = HashMap::new();
-    if ends.len() > 1 {
-        let bounds = starts.into_iter().zip(ends).map(|(start, end)| start..end);
-        let mut search =
-            BackwardSearch::new((0..).map(Partition::new).zip(bounds).collect(), keys.len());
+    if spans.len() > 1 {
+        let mut search = BackwardSearch::new(spans, keys.len());
         let mut missing: HashSet<_> = keys.iter().cloned().collect();
         while let Some(spans) = search.step(|_| !missing.is_empty()) {
             each_in(&*log, spans, |partition, stored| {
@@ -285,6 +318,29 @@ async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>
         partitions.get(key).copied().unwrap_or_else(|| Partition::new(key.partition.get() % count))
     };
     Ok(keys.iter().map(partition).collect())
+}
+
+/// The groups of replaced source logs. Takes one pass over the log unless there are such sources.
+async fn list_replaced(log: Arc<dyn Log>) -> Result<Arc<[GroupLetters]>, Error> {
+    let mut sources = Sources::default();
+    each_in(&*log, whole(&*log).await?, |_, stored| {
+        if let Some((origin, ControlRecord::Claimed { .. })) = ControlRecord::read(&stored) {
+            sources.note_claim(&*log, &origin, &stored);
+        }
+    })
+    .await?;
+    if sources.replaced().is_empty() {
+        return Ok(Arc::default());
+    }
+    let all = Letters::new(log).list().await?;
+    Ok(all.into_iter().filter(GroupLetters::is_source_replaced).collect())
+}
+
+/// All offsets of the log.
+async fn whole(log: &dyn Log) -> Result<Spans, Error> {
+    let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
+    let bounds = starts.into_iter().zip(ends).map(|(start, end)| start..end);
+    Ok((0..).map(Partition::new).zip(bounds).collect())
 }
 
 fn key_of(stored: &Stored) -> Option<Key> {

@@ -11,6 +11,7 @@
 //! - `summary`, `encoding`: the stored result of a load, from which the next one continues.
 //! - `reconcile`: detects progress resets and deleted letters.
 //! - `renames`: follows a source log that gets another identity.
+//! - `replaced`: recognises the letters of a source log that was recreated or mirrored.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
@@ -28,6 +29,7 @@ mod letter;
 mod load;
 mod reconcile;
 mod renames;
+mod replaced;
 mod replay;
 mod scan;
 mod selector;
@@ -50,6 +52,7 @@ pub(crate) use load::{
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use renames::Renames;
+pub(crate) use replaced::{Replaced, ReplacedLetters, is_replaceable, with_logs};
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};
 pub(crate) use tenants::{with_tenant, with_tenant_function};

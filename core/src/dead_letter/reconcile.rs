@@ -186,7 +186,7 @@ impl Reconciler {
     }
 
     /// Whether the progress says that the log has unfinished dead letters. Call it before [`see`](Self::see).
-    pub(super) fn expects_letters(&self) -> bool {
+    pub(crate) fn expects_letters(&self) -> bool {
         self.expects_held || self.checkpoint.is_some_and(|it| it.oldest.any.is_some())
     }
 

@@ -37,6 +37,7 @@ pub(super) struct Listed {
     /// The position of the last one in the dead-letter log.
     pub(super) last: (Partition, Offset),
     pub(super) letters: u64,
+    pub(super) is_source_replaced: bool,
 }
 
 impl Whose {

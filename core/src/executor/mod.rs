@@ -231,9 +231,9 @@ pub trait GroupExecutor: Send {
         let _ = id;
     }
 
-    /// The circuit breaker is open, and every waiting record has failed. It needs others to tell bad records from an
-    /// outage, so give the claim more [`credit`](Self::credit) if your bounds allow it. Called at each probe. The default
-    /// does nothing, which suits an executor that always reads up to its budget.
+    /// Records keep failing, and the circuit breaker needs others to tell bad records from an outage. Give the claim more
+    /// [`credit`](Self::credit) if your bounds allow it. Called at each failed retry and probe. The default does nothing,
+    /// which suits an executor that always reads up to its budget.
     fn read_past_failures(&mut self, claim: Claim) {
         let _ = claim;
     }

@@ -148,6 +148,7 @@ fn every_repeat_has_the_same_id_and_a_greater_token() {
     let requests = server.requests();
     let column = |name| Vec::from_iter(requests.iter().map(|it| it.get(name)));
     assert_eq!(column("ce-id"), [requests[0].get("ce-id"); 5]);
+    assert_eq!(column("ce-recorduid"), [Some(requests[0].header("ce-recorduid")); 5]);
     assert_eq!(column("ce-attempt")[..2], [Some("1"), Some("2")]);
     assert_eq!(column("ce-redriven"), [None, None, None, Some("true"), None]);
     assert!(column("ce-fencingtoken").is_sorted_by(|a, b| a < b), "{requests:?}");

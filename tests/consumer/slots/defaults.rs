@@ -16,8 +16,20 @@ use crate::support::{Virtual, fill, round_robin};
 
 /// One partition, and commits of 5 ms.
 fn setup(options: SlotsOptions, keys: usize, count: usize) -> (Virtual, ConsumerBuilder) {
+    setup_with(options, round_robin(keys, count))
+}
+
+/// Each key's records follow each other.
+fn adjacent(keys: usize, each: usize) -> impl Iterator<Item = (String, String)> {
+    (0..keys * each).map(move |number| (format!("g{}", number / each), String::new()))
+}
+
+fn setup_with(
+    options: SlotsOptions,
+    records: impl IntoIterator<Item = (String, String)>,
+) -> (Virtual, ConsumerBuilder) {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
-    world.block_on(fill(log.clone(), round_robin(keys, count)));
+    world.block_on(fill(log.clone(), records));
     capture();
     let store = Hooked::new(log.store()).delay(Call::Commit, &world, ms(5));
     let builder = log.subscribe("test").store(store).runtime(world.clone());
@@ -47,6 +59,51 @@ fn the_slots_stay_in_use_at_any_handler_time() {
         assert!(speed_up >= 16.0);
         assert_logged(0, &["partition_waits"]);
     }
+}
+
+#[test]
+fn the_slots_stay_in_use_when_the_records_of_a_key_are_adjacent() {
+    for each in [5, 16, 20] {
+        let (world, builder) = setup_with(SlotsOptions::new(), adjacent(60_000 / each, each));
+        let run = builder.until_end().run_local(async |_| {
+            world.sleep(ms(40)).await;
+            Ok::<_, Failure>(())
+        });
+        assert_eq!(world.block_on(run).unwrap().records_done, 60_000);
+        let speed_up = ms(40 * 60_000).div_duration_f64(world.elapsed());
+        assert!(speed_up >= 16.0, "{each}: {speed_up:.1}");
+    }
+}
+
+#[test]
+fn an_outage_that_begins_with_few_keys_left_in_a_batch_stops_nothing() {
+    for (each, from) in (0..24).map(|step| (1, step * 40)).chain([(30, 0)]) {
+        let (world, builder) = setup_with(SlotsOptions::new(), adjacent(1_500 / each, each));
+        let builder = builder.circuit_breaker(CircuitBreaker::default()).until_end();
+        let run = builder.run_local(async |_| {
+            if (ms(from)..ms(180_000)).contains(&world.elapsed()) {
+                return Err(Failure::transient("down"));
+            }
+            world.sleep(ms(40)).await;
+            Ok(())
+        });
+        assert_eq!(world.block_on(run).unwrap().records_done, 1_500, "from {from} ms");
+    }
+}
+
+#[test]
+fn bad_keys_whose_backlog_fills_the_largest_batch_are_parked_when_the_breaker_gives_up() {
+    let bad = (0..4_800).map(|number| (format!("bad{}", number % 12), String::new()));
+    let (world, builder) = setup_with(SlotsOptions::new(), bad.chain(adjacent(500, 1)));
+    let builder = builder
+        .circuit_breaker(CircuitBreaker::default().give_up_after(ms(120_000)))
+        .on_exhausted(Policy::park(MemoryLog::new(1)));
+    let handler = async |turn: Turn| match turn.offset().get() {
+        ..4_800 => Err(Failure::transient("bad")),
+        _ => Ok(()),
+    };
+    let summary = run_during(&world, builder, handler, async |_| world.sleep(ms(600_000)).await);
+    assert_eq!((summary.records_done, summary.records_parked), (500, 4_800));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::pin::pin;
 use futures::future::{join, select};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use procession::{
-    ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Event, HealthProblem, Policy,
+    ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Event, HealthProblem, Policy, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_testkit::InletSpy;
@@ -65,7 +65,7 @@ fn a_dropped_stream_warns_only_of_the_acknowledgements_that_it_forgets() {
             take(&mut deliveries, forgotten, &ledger).await;
         });
         assert_logged(forgotten.min(1), &["consumer_dropped"]);
-        assert_logged(forgotten.min(1), &["up to 30 finished records", "close"]);
+        assert_logged(forgotten.min(1), &["up to 30 delivered records", "close"]);
     }
 }
 
@@ -234,15 +234,43 @@ fn a_loop_that_never_waits_lets_other_tasks_run() {
 }
 
 #[test]
-fn dropping_the_stream_cancels_the_handlers_of_its_deliveries() {
-    let (world, log) = setup(1, 1);
-    world.block_on(async {
-        let mut deliveries = without_runtime(&world, &log).stream().unwrap();
-        let delivery = deliveries.next().await.unwrap().unwrap();
-        let mut run = pin!(delivery.run(|_| world.sleep(ms(60_000)).map(|()| DONE)));
-        select(&mut run, pin!(world.sleep(ms(10)))).await;
-        drop(deliveries);
-        run.await;
-    });
-    assert_eq!((world.elapsed(), log.membership().members("test")), (ms(10), 0));
+fn a_concurrent_loop_that_owns_a_shortened_stream_finishes_and_commits_its_handlers() {
+    let ((world, log), ledger) = (setup(200, 600), Ledger::default());
+    for (run, millis) in [40, 60_000, 40, 60_000].into_iter().enumerate() {
+        let with_runtime = log.subscribe("test").runtime(world.clone());
+        let builder = if run < 2 { with_runtime } else { without_runtime(&world, &log) };
+        let handler = async |turn: Turn| {
+            world.sleep(ms(millis)).await;
+            ledger.begin(&turn).done(&turn);
+            DONE
+        };
+        let first = builder.stream().unwrap().take(100);
+        world.block_on(first.try_for_each_concurrent(None, |it| it.run(&handler).map(Ok))).unwrap();
+        assert_eq!(log.membership().members("test"), 0);
+    }
+    assert_eq!((ledger.done(), ledger.repeats()), (400, 0));
+    assert_logged(0, &["consumer_dropped"]);
+}
+
+#[test]
+fn dropping_a_concurrent_loop_closes_the_consumer_at_once_and_is_reported() {
+    let (world, log) = setup(5, 5);
+    let deliveries = without_runtime(&world, &log).stream().unwrap();
+    let (handle, handler) = (deliveries.handle(), |_| world.sleep(ms(60_000)).map(|()| DONE));
+    let work = deliveries.try_for_each_concurrent(None, |it| it.run(handler).map(Ok));
+    world.block_on(async { _ = select(pin!(work), pin!(world.sleep(ms(10)))).await });
+    assert_eq!((handle.counts().deliveries_abandoned, log.membership().members("test")), (0, 0));
+    assert_logged(1, &["consumer_dropped", "up to 5 "]);
+}
+
+#[test]
+fn the_handler_of_a_delivery_is_reported_if_it_blocks_its_thread() {
+    let (world, log) = setup(40, 40);
+    let deliveries = without_runtime(&world, &log).until_end().stream().unwrap();
+    let handler = |_| {
+        world.block(ms(60));
+        ready(DONE)
+    };
+    world.block_on(deliveries.try_for_each_concurrent(None, |it| it.run(handler).map(Ok))).unwrap();
+    assert_logged(1, &["handler_blocks"]);
 }

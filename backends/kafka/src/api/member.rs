@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use procession_core::{
     Claim, Commit, Committed, ConsumerBuilder, Emitted, Epoch, Error, ErrorKind, Event, Inlet, Key,
-    Log, LogId, LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat,
+    Log, LogId, LogInfo, Membership, Offset, OffsetStore, Partition, PartitionId, Progress, Seat,
     Subscription, TransactionalStore,
 };
 use rdkafka::TopicPartitionList;
@@ -126,21 +126,20 @@ impl KafkaLog {
     /// both counts, and says whether the barrier covers the change. It is not repeated after a
     /// restart, and a new subscription gets none.
     ///
-    /// The old count is inferred from the partitions that have progress. So a consumer group whose
-    /// highest partitions have no committed offsets for another reason, such as one taken over from
-    /// another client, is also warned once.
+    /// The old count is inferred from the partitions that have progress. So growth is not reported
+    /// at a start that follows the commits of another client or tool.
     ///
     /// With `ordering_key`, each ordering key must have one record key. Otherwise growth splits its
     /// group, and only the barrier detects that.
     ///
     /// # Mirrored, recreated and truncated topics
     /// - A commit copied by MirrorMaker 2 resumes at its offset, and records finished above it run
-    ///   again. If it has parked groups, the consumer refuses to start: redrive them at the source
-    ///   first, or call `abandon_letters()` (`consume --abandon-letters` in the CLI).
+    ///   again. If it has parked groups, the consumer refuses to start; see "Recovering from a
+    ///   disaster" in the manual.
     /// - Except under a [pattern](crate::KafkaOptions::subscribe_matching), a member stops if its topic is recreated, before it reads a record of the new one. Brokers
     ///   before Kafka 3.1 do not check the topic's id in a fetch, so stop the members first; they
     ///   could break the order for about 15 s. The next run starts at the first record (Kafka 2.8
-    ///   or later). Old dead letters remain but do not apply.
+    ///   or later). Old dead letters are reported, and their redrive is refused.
     /// - Some brokers, such as Redpanda, give ids to existing topics in an upgrade, which changes a
     ///   log's identity. Commits and park topics carry over; restart all members afterwards.
     ///   Progress in your own `store` does not carry over, and a consumer with parked groups in a
@@ -431,12 +430,20 @@ fn keys_without_login(
         let found = log
             .metadata_client()
             .ask_coordinator(|client| committed_by(client, &[name], &list, LIST_WITHIN));
+        let (mut partitions, mut is_taken_over) = (Vec::new(), false);
         for commit in decode_commits(found.ok()?.pop()?) {
             let (partition, found) = commit.ok()?;
             if found.metadata.progress.is_some() {
-                keys.push(Key { subscription: Arc::clone(name), log: topic.uuid, partition });
+                partitions.push(partition);
+                is_taken_over |= found.metadata.epoch.is_none();
             }
         }
+        if is_taken_over {
+            // Another client commits only the partitions that it has read from, so the others were not added.
+            partitions = (0..topic.partitions.get()).map(Partition::new).collect();
+        }
+        let key = |partition| Key { subscription: Arc::clone(name), log: topic.uuid, partition };
+        keys.extend(partitions.into_iter().map(key));
     }
     Some(keys)
 }

@@ -59,9 +59,19 @@ impl EndOffsets {
 
     /// Everything below `end` can be read.
     pub(super) fn advance(&self, partition: Partition, end: Offset) {
+        self.set_if(partition, end, |known| known < end);
+    }
+
+    /// Takes the result of a query that began when the end was `before`. If it is lower, the log was truncated, and
+    /// the records that reuse its offsets are changes too.
+    pub(super) fn correct(&self, partition: Partition, before: Offset, end: Offset) {
+        self.set_if(partition, end, |known| known < end || end < before);
+    }
+
+    fn set_if(&self, partition: Partition, end: Offset, replaces: impl FnOnce(Offset) -> bool) {
         let mut state = lock(&self.0);
         let Some(known) = state.ends.get_mut(partition.get() as usize) else { return };
-        if end <= *known {
+        if !replaces(*known) {
             return;
         }
         *known = end;

@@ -35,10 +35,13 @@ fn watch(options: &KafkaOptions, end_offsets: &EndOffsets) -> Result<(), Error> 
     loop {
         let count = end_offsets.partitions();
         let partitions: Vec<_> = (0..count as u32).map(Partition::new).collect();
+        let before: Vec<_> = partitions.iter().map(|it| end_offsets.end(*it)).collect();
         match client.ends(&partitions, Position::End) {
             Ok(ends) => {
                 let locations = partitions.into_iter().zip(ends);
-                locations.clone().for_each(|(partition, end)| end_offsets.advance(partition, end));
+                for ((partition, end), before) in locations.clone().zip(before) {
+                    end_offsets.correct(partition, before, end);
+                }
                 let failed = |cause| error("watch a log for changes", cause);
                 client.assign(locations).map_err(failed)?;
             }

@@ -211,7 +211,8 @@ impl Consumer {
     /// # Cancel safety
     /// As for [`run`](Self::run), except that a running handler cannot be cancelled. After a
     /// shutdown, or when this future is dropped, it runs to completion on its thread. Until then
-    /// the next member cannot take over its partition, and [`Summary::turns_open`] counts it.
+    /// the next member cannot take over its partition, and [`Summary::turns_open`] counts it. On Kafka, the next
+    /// member waits only until [`drain_within`](crate::ConsumerBuilder::drain_within) expires.
     ///
     /// # Errors
     /// As for [`run`](Self::run); [`Config`](ErrorKind::Config) if `threads` is 0;

@@ -92,7 +92,8 @@ impl Handle {
     /// resolves when the consumer has stopped. Its output is the number of turns that are still
     /// open: blocked inside a poll, or held as a [`Delivery`](crate::Delivery).
     ///
-    /// A [stream](crate::Deliveries) need not be polled meanwhile. The future of a `run` method must be.
+    /// A [stream](crate::Deliveries) need not be polled meanwhile. A future that runs handlers must be: that of a `run`
+    /// method, or of a concurrent loop over the stream. So in a `select!` beside it, call `request_shutdown` and await it.
     ///
     /// Do not await it in a handler: it would wait for that handler's own turn until
     /// [`drain_within`](crate::ConsumerBuilder::drain_within) expires. Use

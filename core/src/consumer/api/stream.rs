@@ -79,10 +79,13 @@ use crate::{Error, ErrorKind};
 /// Dropping a pending `next()` loses nothing. Dropping the stream loses no records, but nothing more is committed:
 /// outstanding deliveries fail with `Closed`, and uncommitted records run again. To stop cleanly, call
 /// [`close`](Self::close), or call [`Handle::request_shutdown`] and poll until `None`.
+///
+/// There is one exception, because concurrent combinators drop a stream as soon as `take` or `take_until` ends it.
+/// Handlers that [`Delivery::run`] has started continue, and the last of those futures shuts the consumer down cleanly.
 #[must_use = "streams do nothing unless polled"]
 pub struct Deliveries {
     /// `None` once the consumer has stopped, so that the stream does not keep the logs open.
-    guard: Option<CloseOnDrop>,
+    guard: Option<Arc<CloseOnDrop>>,
     driver: Arc<StreamDriver>,
     /// Nothing is sent: the driver drops the sender after the engine.
     driver_ended: oneshot::Receiver<()>,
@@ -96,6 +99,7 @@ pub struct Deliveries {
 
 impl Deliveries {
     pub(crate) fn new(guard: CloseOnDrop, driver: Driver) -> Self {
+        let guard = Arc::new(guard);
         let (engine, (alive, driver_ended)) = (&guard.0, oneshot::channel());
         engine.set_workers(1);
         let run = driver.run().map(drop).boxed();
@@ -106,7 +110,7 @@ impl Deliveries {
             async move { spawn(&engine, run, alive) }.boxed()
         };
         Self {
-            driver: engine.set_stream_driver(future),
+            driver: engine.set_stream_driver(future, Arc::downgrade(&guard)),
             driver_ended,
             outcome: None,
             handle: Handle::new(engine),
@@ -156,7 +160,7 @@ impl Deliveries {
     /// Does the [background work](Self#background-work) without taking a turn, for a caller that has no room for
     /// one. Ready with the consumer's result once it has stopped.
     pub fn poll_stopped(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
-        if let Some(CloseOnDrop(engine)) = &self.guard {
+        if let Some(CloseOnDrop(engine)) = self.guard.as_deref() {
             engine.set_waker(0, cx.waker());
             if engine.options().is_inline() {
                 self.driver.register_stream(cx.waker());
@@ -178,7 +182,7 @@ impl Deliveries {
     /// The next delivery. If there is none, the stream is woken when that changes.
     #[inline]
     fn deliver(&mut self, now: Instant) -> Option<Delivery> {
-        let CloseOnDrop(engine) = self.guard.as_ref()?;
+        let CloseOnDrop(engine) = self.guard.as_deref()?;
         engine.deliver(&mut self.next, now);
         let turn = self.next.pop()?;
         self.slice.delivered(now);
@@ -195,7 +199,7 @@ impl Stream for Deliveries {
             return Poll::Ready(None);
         }
         let mut must_yield = false;
-        if let Some(CloseOnDrop(engine)) = &this.guard {
+        if let Some(CloseOnDrop(engine)) = this.guard.as_deref() {
             let now = engine.runtime.now();
             must_yield = this.slice.must_yield(now, || engine.deliveries());
             // A poll that yields a delivery needs no wake-up, so wakers are registered only after this attempt.
@@ -220,6 +224,12 @@ impl Stream for Deliveries {
             return Poll::Pending;
         };
         Poll::Ready(Some(Ok(delivery)))
+    }
+}
+
+impl Drop for Deliveries {
+    fn drop(&mut self) {
+        self.driver.note_stream_dropped();
     }
 }
 

@@ -18,12 +18,14 @@ use super::controls::refresh_for_claim;
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::growth::KnownPartitions;
 use super::wait::{retry, run_jobs, sleep};
+use crate::consumer::config::Start;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
 use crate::dead_letter::LoadedIndex;
 use crate::log::Position;
+use crate::resize::Growth;
 use crate::store::Key;
 use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
 use crate::{Error, ErrorKind};
@@ -91,7 +93,16 @@ pub(super) async fn claim(
             report_progress_left_behind(&engine, partition, &key).await;
             earliest = offset_at(Position::Earliest).await?;
             let chosen = engine.locked(|state| state.assignment().start_of(partition));
-            start = Some(chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?);
+            let from = chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?;
+            // Where the log coordinates its growth, such a partition was added, and has only new records.
+            if chosen.is_none()
+                && config.options.start != Start::Earliest
+                && log.growth() != Growth::Coordinated
+                && let Some(to) = offset_at(Position::End).await?.filter(|end| from < *end)
+            {
+                engine.warn(&Warning::StartIgnored { partition, from, to });
+            }
+            start = Some(from);
             continue;
         };
         let claim = Claim { partition, epoch };

@@ -3,6 +3,7 @@
 //! No I/O, await or wake-up happens under the lock. The only foreign code called there is the executor, the
 //! observer and `Seat::live`. Everything else is recorded in [`Effects`] and runs after the unlock.
 
+mod blocking;
 mod excluded_time;
 mod hooks;
 mod log_limiter;
@@ -14,6 +15,7 @@ mod stream_driver;
 mod turns;
 mod watchdog;
 
+pub(crate) use blocking::Blocking;
 pub(crate) use shutdown::{CloseOnDrop, Completion};
 pub(crate) use stream_driver::StreamDriver;
 

@@ -164,9 +164,12 @@ impl Drop for CloseOnDrop {
 impl CloseOnDrop {
     fn report(&self) {
         let (subscription, started) = (&*self.0.config.subscription, !self.0.workers().is_empty());
+        let unfinished = || self.0.stream_driver().map_or(0, |_| self.0.deliveries() as u64);
         if started && thread::panicking() {
             tracing::error!(subscription, "consumer stopped by a panic in its task");
-        } else if let records @ 1.. = self.0.locked(|state| state.uncommitted_records()) {
+        } else if let records @ 1.. =
+            self.0.locked(|state| state.uncommitted_records()) + unfinished()
+        {
             self.0.warn(&Warning::ConsumerDropped { records });
         } else if started {
             tracing::warn!(

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-use super::Engine;
+use super::{Blocking, CloseOnDrop, Engine};
 use crate::ErrorKind;
 use crate::consumer::attempt::Panic;
 use crate::consumer::report::{Health, HealthProblem, Warning};
@@ -26,12 +26,20 @@ const POLLS_MAX: usize = 16;
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// How long a shutdown on another thread leaves the driver to the stream.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(2);
+/// Only the first polls of handlers are checked for blocking, because that costs two clock reads and a lock.
+const TIMED_POLLS_MAX: u32 = 4096;
 
 pub(crate) struct StreamDriver {
     /// `None` during a poll, and after the end. It refers to the engine, so the stream must clear it.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     is_woken: AtomicBool,
     is_reported: AtomicBool,
+    /// Shared by the stream and the deliveries that run their handlers.
+    guard: Weak<CloseOnDrop>,
+    is_stream_dropped: AtomicBool,
+    times_polls: AtomicBool,
+    /// With the number of polls that it has seen.
+    blocking: Mutex<(Blocking, u32)>,
     pollers: Mutex<Pollers>,
     shutdowns: Signal,
     clock: Arc<dyn Runtime>,
@@ -48,13 +56,21 @@ struct Pollers {
 }
 
 impl Engine {
-    pub(crate) fn set_stream_driver(&self, future: BoxFuture<'static, ()>) -> Arc<StreamDriver> {
+    pub(crate) fn set_stream_driver(
+        &self,
+        future: BoxFuture<'static, ()>,
+        guard: Weak<CloseOnDrop>,
+    ) -> Arc<StreamDriver> {
         let thread = thread::current().id();
         let pollers = Pollers { stream: None, thread, turns: BTreeMap::new(), woken_at: None };
         let driver = StreamDriver {
             future: Mutex::new(Some(future)),
             is_woken: AtomicBool::new(true),
             is_reported: AtomicBool::new(false),
+            guard,
+            is_stream_dropped: AtomicBool::new(false),
+            times_polls: AtomicBool::new(true),
+            blocking: Mutex::default(),
             pollers: Mutex::new(pollers),
             shutdowns: Signal::default(),
             clock: Arc::clone(&self.runtime),
@@ -64,6 +80,25 @@ impl Engine {
 
     pub(crate) fn stream_driver(&self) -> Option<&Arc<StreamDriver>> {
         self.stream_driver.get()
+    }
+
+    /// Polls the handler of a delivery, and reports one that keeps blocking its thread.
+    #[inline]
+    pub(crate) fn poll_handler<T>(&self, poll: impl FnOnce() -> T) -> T {
+        let driver = self.stream_driver().filter(|it| it.times_polls.load(Ordering::Relaxed));
+        let Some(driver) = driver else { return poll() };
+        let (began, polled) = (self.runtime.now(), poll());
+        let took = self.runtime.now().saturating_duration_since(began);
+        let keeps_blocking = {
+            let (blocking, polls) = &mut *lock(&driver.blocking);
+            *polls += 1;
+            driver.times_polls.store(*polls < TIMED_POLLS_MAX, Ordering::Relaxed);
+            blocking.keeps_blocking(took, 1)
+        };
+        if keeps_blocking {
+            self.report_blocking(took);
+        }
+        polled
     }
 
     /// Polls the stream's driver if it was woken. A panic closes the engine, and is returned.
@@ -147,6 +182,20 @@ impl StreamDriver {
     #[inline]
     pub(crate) fn is_woken(&self) -> bool {
         self.is_woken.load(Ordering::SeqCst)
+    }
+
+    /// Keeps the consumer open while it exists, even if the stream is dropped.
+    #[inline]
+    pub(crate) fn guard(&self) -> Option<Arc<CloseOnDrop>> {
+        self.guard.upgrade()
+    }
+
+    pub(crate) fn note_stream_dropped(&self) {
+        self.is_stream_dropped.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_stream_dropped(&self) -> bool {
+        self.is_stream_dropped.load(Ordering::SeqCst)
     }
 
     pub(crate) fn register_stream(&self, waker: &Waker) {

@@ -64,6 +64,9 @@ impl<'a> WarningFields<'a> {
             Warning::ProgressGrows { next, .. } => at("progress_grows", next),
             Warning::DeadLettersRetired { first, .. } => at("dead_letters_retired", first),
             Warning::DeadLettersRestored { .. } => plain("dead_letters_restored"),
+            Warning::ParkedKeysPassed { first, .. } => at("parked_keys_passed", first),
+            Warning::SourceReplaced { .. } => plain("source_replaced"),
+            Warning::StartIgnored { from, .. } => at("start_ignored", from),
             Warning::KeysNearlyUnique { .. } => plain("keys_nearly_unique"),
             Warning::CircuitOpened { tenant, .. } => {
                 Self { tenant: tenant.as_ref(), ..plain("circuit_opened") }

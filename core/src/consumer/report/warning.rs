@@ -485,6 +485,47 @@ pub enum Warning {
         /// The number of restored dead letters.
         records: u64,
     },
+    /// Another client or tool has committed an offset beyond parked records. If it has run newer records of their keys,
+    /// a redrive runs the parked ones out of order.
+    ///
+    /// Remedy: Seek the partition to `first`, which runs them in order with their successors. Or discard them.
+    #[non_exhaustive]
+    ParkedKeysPassed {
+        /// The source partition.
+        partition: PartitionId,
+        /// The name of the dead-letter log.
+        log: String,
+        /// The number of parked and cascading keys.
+        keys: u64,
+        /// The source offset of the first of their records.
+        first: Offset,
+    },
+    /// A dead-letter log has unfinished letters of a source log that was since recreated, or replaced by a mirror. They
+    /// hold no key, and cannot be redriven. Reported at the first claim in the new log.
+    ///
+    /// Remedy: Seek back to their records, or send those again. Then discard the letters.
+    #[non_exhaustive]
+    SourceReplaced {
+        /// The partition of the new source log.
+        partition: PartitionId,
+        /// The name of the dead-letter log.
+        log: String,
+        /// The number of letters.
+        records: u64,
+    },
+    /// A partition without a committed offset starts at its first record despite `start`, because other partitions have
+    /// progress. It may have been added, or another client may never have committed it.
+    ///
+    /// Remedy: None for an added partition. To skip old records, seek the partition to its end.
+    #[non_exhaustive]
+    StartIgnored {
+        /// The partition.
+        partition: PartitionId,
+        /// Where it starts.
+        from: Offset,
+        /// Its end.
+        to: Offset,
+    },
     /// The SQL inbox skips records that it has applied before. That is expected for a few records after a crash.
     /// After a seek it means that the replay has no effect. Reported once per claim.
     ///
@@ -612,12 +653,12 @@ pub enum Warning {
         /// The group, if the record has a key.
         group: Option<GroupKey>,
     },
-    /// The stream or the consumer's future was dropped before its finished records were committed, so they run again.
+    /// The stream or the consumer's future was dropped before its delivered records were committed, so they run again.
     ///
     /// Remedy: Await `Deliveries::close` or `Handle::shutdown` first.
     #[non_exhaustive]
     ConsumerDropped {
-        /// The records that have finished since the last commit that the store confirmed.
+        /// The records that have finished since the last commit that the store confirmed, and the unfinished deliveries.
         records: u64,
     },
     /// A stream without a runtime had work for five seconds and was not polled, which delays commits and handoffs.
@@ -714,6 +755,9 @@ impl Warning {
             | Self::DeadLettersLost { partition, .. }
             | Self::DeadLettersRetired { partition, .. }
             | Self::DeadLettersRestored { partition, .. }
+            | Self::ParkedKeysPassed { partition, .. }
+            | Self::SourceReplaced { partition, .. }
+            | Self::StartIgnored { partition, .. }
             | Self::Skipped { partition, .. }
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }

@@ -250,6 +250,24 @@ impl fmt::Display for Warning {
                 "partition {partition}: a seek or retention skipped the replay of {records} dead letters; they are \
                  back in log \"{log}\"; redrive or discard them"
             ),
+            Self::ParkedKeysPassed { partition, log, keys, first } => write!(
+                f,
+                "partition {partition}: another client has committed an offset while {keys} keys were parked in log \
+                 \"{log}\"; if it ran their newer records, a redrive breaks their order; seek the partition to offset \
+                 {first} to run them in order, or discard them"
+            ),
+            Self::SourceReplaced { partition, log, records } => write!(
+                f,
+                "partition {partition}: log \"{log}\" has {records} dead letters of a source log that was replaced, \
+                 which cannot be redriven; seek back to their records or send those again, and then discard them"
+            ),
+            Self::StartIgnored { partition, from, to } => write!(
+                f,
+                "partition {partition}: no committed offset; starting at offset {from} of {to}, because `start` \
+                 applies only if no partition has one; to skip those records, seek the partition to its end \
+                 (`procession seek --partition {} --to latest`)",
+                partition.partition
+            ),
             Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
                 f,
                 "partition {partition}: progress uses {bytes} of {bytes_max} bytes, because \
@@ -289,7 +307,7 @@ impl fmt::Display for Warning {
             ),
             Self::ConsumerDropped { records } => write!(
                 f,
-                "consumer dropped without a shutdown; up to {records} finished records are not committed, and will \
+                "consumer dropped without a shutdown; up to {records} delivered records are not committed, and will \
                  be redelivered; await `Deliveries::close` or `Handle::shutdown` first"
             ),
             Self::StreamNotPolled { for_how_long } => write!(

@@ -1,6 +1,5 @@
 //! Takes turns from the engine, polls their handler futures, and returns the verdicts.
 
-mod blocking;
 mod slab;
 mod timeout;
 
@@ -14,11 +13,10 @@ use std::time::{Duration, Instant};
 
 use tracing::Span;
 
-use self::blocking::Blocking;
 use self::slab::FutureSlab;
 use self::timeout::Timeouts;
 use super::attempt::{Ended, Panic, Running};
-use super::engine::Engine;
+use super::engine::{Blocking, Engine};
 use super::observe::observe;
 use super::span;
 use crate::ErrorKind;

@@ -84,7 +84,11 @@ pub(crate) async fn redrive(
     if params.newest && params.key.is_none() && params.key_hex.is_none() {
         return Err(Refusal::bad_request("`newest=true` drops records, so it needs a `key`"));
     }
-    let selected = select_letters(&consumers, &params).await?;
+    let mut selected = select_letters(&consumers, &params).await?;
+    // If there are no others, the redrive fails and says why.
+    if !selected.iter().all(|(_, it)| it.is_source_replaced()) {
+        selected.retain(|(_, it)| !it.is_source_replaced());
+    }
     if params.newest {
         return redrive_newest(selected).await;
     }

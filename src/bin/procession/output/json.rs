@@ -10,6 +10,8 @@ use super::names::text;
 struct Group<'a> {
     letters: u64,
     redrive_requested: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    source_replaced: bool,
     /// The former name of `redrive_requested`.
     ordered: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,6 +88,7 @@ pub(crate) fn group(entry: &GroupLetters) -> String {
     line(&Group {
         letters,
         redrive_requested: ordered,
+        source_replaced: entry.is_source_replaced(),
         ordered,
         tenant,
         first: common(entry, first, head),

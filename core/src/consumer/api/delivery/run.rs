@@ -3,6 +3,7 @@
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,9 @@ use futures::future::{Either, select};
 use tracing::Instrument;
 
 use super::Delivery;
+use crate::consumer::api::handle::Handle;
 use crate::consumer::attempt::{Ended, Panic, failure_of, timed_out};
-use crate::consumer::engine::Engine;
+use crate::consumer::engine::{CloseOnDrop, Engine};
 use crate::consumer::span;
 use crate::executor::Turn;
 use crate::failure::BoxError;
@@ -31,6 +33,9 @@ impl Delivery {
     /// Without a runtime, this future also does the stream's [background work](crate::Deliveries#background-work), so
     /// await it on an executor on which your store and hooks can run.
     ///
+    /// If the stream is dropped meanwhile, the handler continues. The last such future then commits and leaves the
+    /// subscription before it returns.
+    ///
     /// # Cancel safety
     /// Dropping the future drops the delivery.
     pub async fn run<H, F, E>(mut self, handler: H)
@@ -40,6 +45,7 @@ impl Delivery {
         E: Into<BoxError>,
     {
         self.unwatch();
+        let open = KeepOpen(self.engine.stream_driver().and_then(|driver| driver.guard()));
         // An error means that the records run again.
         let _ = match self.call(handler).await {
             Ok(output) => match failure_of(&self.engine.config, output) {
@@ -55,6 +61,9 @@ impl Delivery {
                 self.end(ended)
             }
         };
+        if let Some(guard) = open.into_last() {
+            Box::pin(shut_down(guard)).await;
+        }
     }
 
     /// The handler's future is dropped before this returns, so that the group's next turn cannot overlap it.
@@ -67,12 +76,43 @@ impl Delivery {
             return Err(Interrupted::Cancelled);
         }
         let work = async move { handler(self.turn.clone()).await };
-        let work = pin!(AssertUnwindSafe(work).catch_unwind().instrument(self.span()));
+        let mut work = pin!(AssertUnwindSafe(work).catch_unwind().instrument(self.span()));
+        let work = poll_fn(|cx| self.engine.poll_handler(|| work.as_mut().poll(cx)));
         match select(work, poll_fn(|cx| watch.poll(cx))).await {
             Either::Left((output, _)) => Ok(output),
             Either::Right((interrupted, _)) => Err(interrupted),
         }
     }
+}
+
+/// Keeps the consumer open for a handler that outlives the stream.
+struct KeepOpen(Option<Arc<CloseOnDrop>>);
+
+impl KeepOpen {
+    /// Returns the guard if the stream and all other handlers are gone.
+    #[inline]
+    fn into_last(mut self) -> Option<CloseOnDrop> {
+        Arc::into_inner(self.0.take()?)
+    }
+}
+
+impl Drop for KeepOpen {
+    /// If the whole loop is dropped, the consumer closes at once, so that no delivery counts as abandoned.
+    fn drop(&mut self) {
+        if let Some(CloseOnDrop(engine)) = self.0.as_deref()
+            && engine.stream_driver().is_some_and(|driver| driver.is_stream_dropped())
+        {
+            drop(CloseOnDrop(Arc::clone(engine)));
+        }
+    }
+}
+
+async fn shut_down(guard: CloseOnDrop) {
+    if let Some(driver) = guard.0.stream_driver() {
+        // This task takes the place of the stream's.
+        driver.register_stream(&poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
+    }
+    Handle::new(&guard.0).shutdown().await;
 }
 
 enum Interrupted {

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
-use super::report::report_loss;
+use super::report::{AFTER_A_COPY, report_loss, report_replaced};
 use crate::consumer::config::Config;
 use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, PartitionIndex, Reconciler,
-    Renames, Resolution, Retired, Uncovered, append_one, end_of, finished_records, read_next,
-    resolve, restore_skipped, retention_store, retire, retry_if_trimmed, unfinished_letters,
-    with_tenant_function,
+    Renames, Resolution, Retired, Uncovered, append_one, end_of, finished_records, is_replaceable,
+    read_next, resolve, restore_skipped, retention_store, retire, retry_if_trimmed,
+    unfinished_letters, with_logs, with_tenant_function,
 };
 use crate::log::{Batch, CleanupPolicy, Log, Position};
 use crate::membership::OutOfRange;
@@ -63,7 +63,8 @@ pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<()
         None => Ok(()),
         Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
             "keys are held in dead-letter log {name}, which no configured policy uses; continuing would \
-             reorder their records; configure that log, or call `abandon_letters()` if it is gone"
+             reorder their records; configure that log; if it is gone, seek back to replay their records, and run \
+             once with `abandon_letters()`; if you use a mirror of it, {AFTER_A_COPY}"
         ))),
     }
 }
@@ -90,12 +91,13 @@ pub(crate) async fn load_indexes(
 /// The control record of a claim.
 pub(super) fn claim_record(
     engine: &Engine,
+    log: &dyn Log,
     Claim { partition, epoch }: Claim,
     key: &Key,
 ) -> Record {
-    let claimed =
-        Renames::announce(ControlRecord::Claimed { epoch }.write(key), &*engine.log(partition));
-    with_tenant_function(claimed, engine.options().tenant.as_ref())
+    let source = &*engine.log(partition);
+    let claimed = Renames::announce(ControlRecord::Claimed { epoch }.write(key), source);
+    with_tenant_function(with_logs(claimed, source, log), engine.options().tenant.as_ref())
 }
 
 async fn load_index(
@@ -130,6 +132,9 @@ async fn load_index(
         }
         if load.end_crashing_redrives(&loaded.index).await? {
             continue;
+        }
+        if load.request.reconciler.partition().is_none() {
+            load.check_without_checkpoint(&loaded.index).await?;
         }
         load.finish(&mut loaded, resolution).await?;
         return Ok(loaded);
@@ -218,7 +223,7 @@ impl<'a> ClaimLoad<'a> {
             None => io.retry_on_letters(|| loader.locate(key).boxed()).await?,
         };
         // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
-        let claimed = io.append(partition, claim_record(engine, claim, key)).await?;
+        let claimed = io.append(partition, claim_record(engine, log, claim, key)).await?;
         let config = Arc::clone(&engine.config);
         let request = LoadRequest {
             key: Arc::clone(key),
@@ -349,6 +354,26 @@ impl<'a> ClaimLoad<'a> {
             engine.warn(&crash_loop(claim.partition, offset, group, crashes));
         }
         Ok(has_failed)
+    }
+
+    /// The progress is new, or comes from another client. Reports the letters that it may have passed.
+    async fn check_without_checkpoint(&self, index: &PartitionIndex) -> Result<(), Error> {
+        let Io { engine, loader, claim: Claim { partition, .. }, key } = self.io;
+        if !self.request.reconciler.expects_letters() {
+            let held = index.groups().filter(|(_, entry)| entry.kind().holds());
+            let passed: Vec<_> =
+                held.map(|(_, entry)| entry.source).filter(|at| *at < self.progress.next).collect();
+            if let Some(&first) = passed.iter().min() {
+                let (log, keys) = (self.io.log_name(), passed.len() as u64);
+                engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
+            }
+        }
+        if !is_replaceable(&*self.source) {
+            return Ok(());
+        }
+        let count = self.source.info().partitions;
+        let found = self.io.retry_on_letters(|| loader.replaced(key, count).boxed()).await?;
+        report_replaced(engine, loader.log(), partition, &found)
     }
 
     /// Writes what the next claim reads, and leaves in `loaded.uncovered` the records that count as finished.

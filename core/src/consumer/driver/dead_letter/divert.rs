@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::report::truncated;
 use crate::Error;
 use crate::consumer::driver::wait::{run_jobs, until};
 use crate::consumer::engine::Engine;
@@ -46,6 +47,10 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
         let mut result = WriteResult { in_doubt_from: write.in_doubt_from, ..Default::default() };
         for outcome in outcomes.by_ref().take(write.turn.records().len()) {
             match outcome {
+                Outcome::Stored(receipt) if receipt.offset < position => {
+                    engine.locked(|state| state.dead_letters().note_reused(write, receipt.offset));
+                    result.error = Some(truncated(engine, log, write.partition));
+                }
                 Outcome::Stored(receipt) if result.error.is_none() => {
                     result.offsets.push(receipt.offset);
                 }

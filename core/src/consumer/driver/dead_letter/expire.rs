@@ -107,7 +107,7 @@ impl<'a> Expiry<'a> {
         let claims =
             self.engine.locked(|it| it.dead_letters().removed_claims(self.number, &self.needed));
         let writes = claims.iter().map(|SummaryJob { claim, key, partition, .. }| {
-            append_one(self.log, *partition, claim_record(self.engine, *claim, key))
+            append_one(self.log, *partition, claim_record(self.engine, self.log, *claim, key))
         });
         try_join_all(writes).await.map(drop)
     }

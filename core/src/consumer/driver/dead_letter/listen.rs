@@ -1,29 +1,34 @@
 //! Follows a dead-letter log for operator commands and the claims of other members.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{Either, select};
 
-use super::report::back_off;
+use super::report::{back_off, truncated};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::Unread;
-use crate::dead_letter::{Spans, end_of, read_next};
-use crate::log::{Log, Position, Version};
+use crate::dead_letter::{ControlRecord, Spans, end_of, for_each, read_next};
+use crate::log::{Chunk, Log, Position, Version};
 use crate::signal::Seen;
-use crate::types::Partition;
+use crate::types::{Fingerprint, Partition};
 use crate::{Error, ErrorKind};
 
 /// After this many reads in a row that have not caught up with the writers, redrives stop waiting for the listener.
 const READS_BEHIND_MAX: u32 = 8;
+/// A failover or a restore interrupts the reads for longer than this, so a burst of letters needs no checks.
+const CHECK_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) async fn listen_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
     let (version, seen, spans) = (Version::NEVER, Seen::default(), Spans::new());
     let unread = engine.locked(|state| state.dead_letters().unread(number));
+    let last_read = BTreeMap::new();
     let mut listener =
-        Listener { engine, number, log, version, seen, spans, unread, reads_behind: 0 };
+        Listener { engine, number, log, version, seen, spans, last_read, unread, reads_behind: 0 };
     loop {
         match listener.read_and_wait().await {
             Ok(()) => {}
@@ -45,6 +50,8 @@ struct Listener<'a> {
     seen: Seen,
     /// What is left to read in each partition.
     spans: Spans,
+    /// The newest record that was read in each of those partitions, and when.
+    last_read: BTreeMap<Partition, (Fingerprint, Instant)>,
     unread: Arc<Unread>,
     reads_behind: u32,
 }
@@ -94,6 +101,7 @@ impl Listener<'_> {
     fn follow_claims(&mut self) {
         self.spans =
             self.engine.locked(|it| it.dead_letters().listen_from(self.number, &self.spans));
+        self.last_read.retain(|partition, _| self.spans.contains_key(partition));
     }
 
     async fn read_all(&mut self) -> Result<(), Error> {
@@ -106,25 +114,64 @@ impl Listener<'_> {
         for (partition, span) in &mut self.spans {
             span.end = ends.get(partition.get() as usize).copied().unwrap_or_default();
         }
-        apply(self.engine, self.number, &mut self.spans).await
+        self.apply(self.spans.clone()).await
     }
 
     async fn read_one(&mut self, partition: Partition) -> Result<(), Error> {
         let earliest = end_of(self.log, partition, Position::Earliest).await?;
         let end = end_of(self.log, partition, Position::End).await?;
-        let mut span = [(partition, self.spans[&partition].start.max(earliest)..end)].into();
-        let result = apply(self.engine, self.number, &mut span).await;
-        self.spans.extend(span);
-        result
+        let span = self.spans[&partition].start.max(earliest)..end;
+        self.spans.insert(partition, span.clone());
+        self.apply([(partition, span)].into()).await
     }
-}
 
-/// Passes the records in `spans` to the state.
-async fn apply(engine: &Engine, log: usize, spans: &mut Spans) -> Result<(), Error> {
-    while let Some(chunks) = read_next(&*engine.config.dead_letter_logs[log], spans).await? {
-        for chunk in &chunks {
-            engine.update(|state, effects| state.apply_control_records(log, chunk, effects));
+    /// Passes the records in `spans` to the state. Fails if the log has lost records that were read before.
+    async fn apply(&mut self, mut spans: Spans) -> Result<(), Error> {
+        for (partition, span) in &spans {
+            if self.last_read.get(partition).is_some_and(|(last, _)| span.end <= last.offset) {
+                return Err(truncated(self.engine, self.log, *partition));
+            }
+        }
+        while let Some(chunks) = read_next(self.log, &mut spans).await? {
+            for chunk in &chunks {
+                self.check_last_read(chunk).await?;
+                self.engine.update(|state, effects| {
+                    state.apply_control_records(self.number, chunk, effects)
+                });
+                self.spans.insert(chunk.partition, spans[&chunk.partition].clone());
+                let before = self.last_read.get(&chunk.partition).map(|(last, _)| last.offset);
+                if let Some(last) = chunk.records.last().filter(|it| Some(it.offset) > before) {
+                    let now = self.engine.runtime.now();
+                    self.last_read.insert(chunk.partition, (Fingerprint::of(last), now));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Other writers can fill a truncated log up to its former end before this member asks for the end.
+    async fn check_last_read(
+        &self,
+        &Chunk { partition, ref records, .. }: &Chunk,
+    ) -> Result<(), Error> {
+        let Some(&(last, read_at)) = self.last_read.get(&partition) else { return Ok(()) };
+        let mut controls = records.iter().filter_map(ControlRecord::read);
+        if self.engine.runtime.now() < read_at + CHECK_AFTER
+            && !controls.any(|(_, control)| control.is_command())
+        {
+            return Ok(());
+        }
+        let mut found = None;
+        let note = |stored| found = Some(Fingerprint::of(&stored));
+        match for_each(self.log, partition, last.offset, last.offset.after(), note).await {
+            Err(error) if error.kind() == ErrorKind::Trimmed => return Ok(()),
+            result => result?,
+        }
+        match found {
+            Some(found) if found == last => Ok(()),
+            // Such a backend leaves a gap after a failover, and ends the claims, which load the log again.
+            None if self.engine.options().history.is_some() => Ok(()),
+            _ => Err(truncated(self.engine, self.log, partition)),
         }
     }
-    Ok(())
 }

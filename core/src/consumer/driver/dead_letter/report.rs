@@ -3,10 +3,14 @@
 use crate::consumer::driver::wait::{RETRY_AFTER, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::dead_letter::Loss;
+use crate::dead_letter::{Loss, Replaced, ReplacedLetters};
 use crate::log::Log;
-use crate::types::PartitionId;
+use crate::types::{Partition, PartitionId};
 use crate::{Error, ErrorKind};
+
+/// The remedy for parked records in a mirrored log.
+pub(super) const AFTER_A_COPY: &str = "save the parked records, seek back to the time of the oldest one, discard \
+     them, and run once with `abandon_letters()`; see \"Recovering from a disaster\" in the manual";
 
 /// Logs a transient error, and waits before the retry.
 pub(super) async fn back_off(engine: &Engine, log: usize, error: &Error) {
@@ -42,5 +46,38 @@ pub(super) fn report_loss(
         )));
     }
     engine.warn(&Warning::DeadLettersLost { partition, log });
+    Ok(())
+}
+
+/// The log has lost records under a running member, whose index may therefore name letters that are gone.
+pub(super) fn truncated(engine: &Engine, log: &dyn Log, partition: Partition) -> Error {
+    engine.config.error(ErrorKind::Trimmed).with_hint(format!(
+        "partition {partition} of dead-letter log \"{}\" has lost its newest records, as after an unclean leader \
+         election or a restore; start the consumer again, which checks whether parked records are missing",
+        log.info().name
+    ))
+}
+
+/// Warns about the letters of a replaced source log. Fails if the new source is a copy, in which newer records would
+/// overtake the held ones.
+pub(super) fn report_replaced(
+    engine: &Engine,
+    log: &dyn Log,
+    partition: PartitionId,
+    found: &[ReplacedLetters],
+) -> Result<(), Error> {
+    let log = log.info().name.clone();
+    let held = found.iter().filter(|it| it.is_held && it.cause == Replaced::Copied);
+    let held: u64 = held.map(|it| it.letters).sum();
+    if held > 0 && !engine.options().abandons_letters {
+        return Err(engine.config.error(ErrorKind::Mismatch).in_partition(partition).with_hint(format!(
+            "log \"{log}\" is a copy, so its {held} parked records of this partition cannot be redriven, and newer \
+             records of their keys would overtake them; {AFTER_A_COPY}"
+        )));
+    }
+    let records = found.iter().map(|it| it.letters).sum();
+    if records > 0 {
+        engine.warn(&Warning::SourceReplaced { partition, log, records });
+    }
     Ok(())
 }

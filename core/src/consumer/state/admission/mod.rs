@@ -196,8 +196,8 @@ impl Admission {
     }
 
     /// Whether a deferred turn has not failed yet.
-    pub(super) fn has_untried_probes(&self) -> bool {
-        self.breaker.as_ref().is_some_and(Breaker::has_untried)
+    pub(super) fn lacks_untried_probes(&self) -> bool {
+        self.breaker.as_ref().is_some_and(|breaker| !breaker.has_untried())
     }
 
     pub(super) fn turn_failed(

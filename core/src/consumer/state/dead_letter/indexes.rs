@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{
-    Backlog, DeadLetterState, Origin, OwnedIndex, Queues, Scans, Unread, index_id, log_of, scopes,
+    Backlog, DeadLetterState, DivertWrite, Origin, OwnedIndex, Queues, Scans, Unread, index_id,
+    log_of, scopes,
 };
 use crate::consumer::state::running::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
@@ -15,6 +16,8 @@ use crate::types::{Checkpoint, Claim, Continuation, LogId, Offset, PartitionId, 
 
 /// The minimum time between two log events about retries on one dead-letter log.
 const LOG_RETRY_EVERY: Duration = Duration::from_secs(60);
+/// An offset that no log reaches. A claim reports a loss if the newest letter of its checkpoint is missing.
+const MISSING: Offset = Offset::new(i64::MAX as u64);
 
 impl DeadLetterState {
     /// Keeps the indexes of a claim until it completes.
@@ -48,6 +51,7 @@ impl DeadLetterState {
                 index,
                 followed: false,
                 superseded: None,
+                has_lost_letters: false,
                 scans: Scans::default(),
                 queues: Queues::default(),
                 redriving: IdMap::default(),
@@ -90,6 +94,7 @@ impl DeadLetterState {
             let (continuation, partition) =
                 (Continuation::from_stored(owned.claim.epoch), owned.partition);
             let (oldest, newest) = owned.index.bounds();
+            let newest = newest.map(|at| if owned.has_lost_letters { MISSING } else { at });
             Some(Checkpoint {
                 log,
                 continuation,
@@ -100,6 +105,14 @@ impl DeadLetterState {
             })
         });
         checkpoints.collect()
+    }
+
+    /// The log has stored a letter of `write` at an offset that it had used before.
+    pub(crate) fn note_reused(&mut self, write: &DivertWrite, at: Offset) {
+        let id = index_id(write.target.log, write.turn.partition());
+        if let Some(owned) = self.indexes.get_mut(&id) {
+            owned.has_lost_letters |= owned.index.bounds().1 >= Some(at);
+        }
     }
 
     /// Whether a log may have letters that the indexes lack.

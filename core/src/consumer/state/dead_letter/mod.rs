@@ -107,6 +107,8 @@ struct OwnedIndex {
     followed: bool,
     /// The offset of a newer claim. What this member writes after it is void.
     superseded: Option<Offset>,
+    /// The log has lost some of its letters, and new ones have their offsets.
+    has_lost_letters: bool,
     scans: Scans,
     queues: Queues,
     /// The dead letters in the redrive executor, by redrive number.

@@ -131,6 +131,10 @@ impl State {
         if of_tenant == Blame::NewOutage {
             report(tenant);
         }
+        if blame == Blame::Record && running.attempt > 1 {
+            // The executor may hold too few groups to open the breaker.
+            self.read_for_probes(effects);
+        }
         if (blame == Blame::Outage || of_tenant == Blame::Outage)
             && self.give_up(running, error, now, effects)
         {

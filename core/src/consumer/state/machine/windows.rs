@@ -64,10 +64,10 @@ impl State {
             && self.executor.held(claim).is_none_or(|held| held.records <= waiting)
     }
 
-    /// Only a record that has not failed can show the circuit breaker that the others are bad, and not an outage.
+    /// Only a record that has not failed can show the circuit breaker whether the others are bad, or meet an outage.
     #[cold]
     pub(super) fn read_for_probes(&mut self, effects: &mut Effects) {
-        if !self.has_custom_executor() || self.admission.has_untried_probes() {
+        if !self.has_custom_executor() || !self.admission.lacks_untried_probes() {
             return;
         }
         // The executor may read on only once its finished records are durable.

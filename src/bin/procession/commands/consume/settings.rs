@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::args::Args;
 use super::config::{Config, tenant_of};
+use super::http::epochs::ClockFence;
 use super::logs::Logs;
 use crate::error::CliError;
 
@@ -23,6 +24,7 @@ pub(super) fn for_http(
         .concurrency(concurrency)
         .workers(workers(config))
         .circuit_breaker(CircuitBreaker::default())
+        .fence(ClockFence::new())
 }
 
 pub(super) async fn apply(

@@ -36,9 +36,14 @@ pub(super) async fn list(
     ]);
     for entry in &list {
         let head = &entry.head;
+        let state = match (entry.is_source_replaced(), entry.ordered) {
+            (true, _) => ", source replaced",
+            (false, true) => ", redrive pending",
+            (false, false) => "",
+        };
         let row = [
             names::of_group(entry.group.as_ref()),
-            format!("{}{}", entry.kind, if entry.ordered { ", redrive pending" } else { "" }),
+            format!("{}{state}", entry.kind),
             entry.letters.to_string(),
             names::escaped(&entry.origin.subscription),
             entry.origin.partition.to_string(),

@@ -186,6 +186,13 @@ impl Endpoint {
             }
             Meaning::Unavailable => Err(self.unavailable(cause(), turn)),
             Meaning::Unreached => Err(self.unreached(cause(), turn)),
+            Meaning::Transient if answer.status == StatusCode::CONFLICT => {
+                Err(Failure::transient(format!(
+                    "{}; if the service keeps refusing the fencing token, a clock has gone back and the progress was \
+                     reset or restored: stop all consumers, and delete the service's stored tokens",
+                    cause()
+                )))
+            }
             Meaning::Transient => Err(Failure::transient(cause())),
             Meaning::Permanent => Err(Failure::permanent(cause())),
         }

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use procession::{Failure, Turn};
+use procession::{Failure, Stored, Turn};
 use serde::de::IgnoredAny;
+use sha2::{Digest, Sha256};
 
 use crate::output::names;
 
@@ -20,7 +21,7 @@ const TIME_MAX: Duration = Duration::from_secs(253_402_300_800);
 const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// Names that a record's `ce_` headers cannot set. Attribute names have no hyphens, which SDKs refuse.
-const RESERVED: [&str; 13] = [
+const RESERVED: [&str; 14] = [
     "attempt",
     "data",
     "datacontenttype",
@@ -31,6 +32,7 @@ const RESERVED: [&str; 13] = [
     "partition",
     "partitionkey",
     "recordid",
+    "recorduid",
     "redriven",
     "subscription",
     "tombstone",
@@ -77,6 +79,7 @@ impl Events {
         let id_value = ascii(id);
         headers.insert(name!("ce-id"), id_value.clone());
         headers.insert(name!("ce-recordid"), id_value);
+        headers.insert(name!("ce-recorduid"), ascii(format_args!("{id}-{:016x}", digest(stored))));
         headers.insert(name!("ce-source"), ascii(format_args!("urn:procession:{}", id.log)));
         headers.insert(name!("ce-partition"), id.partition.get().into());
         headers.insert(name!("ce-offset"), id.offset.get().into());
@@ -155,6 +158,16 @@ impl Events {
         !["host", "authorization"].iter().any(|it| name.eq_ignore_ascii_case(it))
             && self.selected.as_ref().is_none_or(|names| names.iter().any(|it| it == name))
     }
+}
+
+/// Distinguishes records that have had the same offset in a restored log. Receivers store it, so it must never change.
+/// It leaves out the payload, which `supersede` replaces.
+fn digest(stored: &Stored) -> u64 {
+    let hash = Sha256::new()
+        .chain_update(stored.log_time.as_millis().to_be_bytes())
+        .chain_update(stored.original().key().map_or(&[][..], AsRef::as_ref))
+        .finalize();
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
 }
 
 /// The HTTP form of a record header that has one: a CloudEvents attribute, the content type or the trace context.

@@ -3,6 +3,7 @@
 mod connector;
 mod credentials;
 mod endpoint;
+pub(super) mod epochs;
 mod event;
 mod outage;
 mod response;

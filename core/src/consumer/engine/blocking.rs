@@ -8,14 +8,14 @@ const SLOW_SCORE: u32 = 16;
 const SCORE_MAX: u32 = 3 * SLOW_SCORE;
 
 #[derive(Default)]
-pub(super) struct Blocking {
+pub(crate) struct Blocking {
     score: u32,
 }
 
 impl Blocking {
     /// Notes how long some polls took together. Returns true if several recent ones were slow.
     #[inline]
-    pub(super) fn keeps_blocking(&mut self, took: Duration, polls: usize) -> bool {
+    pub(crate) fn keeps_blocking(&mut self, took: Duration, polls: usize) -> bool {
         if took < SLOW_POLL || took / (polls as u32) < SLOW_POLL {
             self.score = self.score.saturating_sub(polls as u32);
             return false;
