@@ -18,6 +18,7 @@ mod operations;
 mod owners;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod released;
 mod resize;
 mod resized;
 mod send;

@@ -1,0 +1,75 @@
+//! The requests of each release. See `tests/compat/README.md`.
+
+use std::collections::BTreeSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::executor::block_on;
+use hmac::{Hmac, KeyInit, Mac};
+use procession::{Log, Record, Timestamp};
+use sha2::Sha256;
+
+use super::server::{Request, Server, status};
+use super::to_end;
+use crate::released::assert_keeps;
+use crate::support::Folder;
+
+const KEY: [u8; 32] = [7; 32];
+
+#[test]
+fn released_request_headers_are_unchanged() {
+    let folder = Folder::new();
+    let server = Server::start(|it| match (it.get("ce-tombstone"), it.get("ce-redriven")) {
+        (Some(_), None) => status(400),
+        _ => status(200),
+    });
+    let record = |payload: &'static str| {
+        Record::new("acme/ü 7", payload).with_timestamp(Timestamp::from_millis(1_800_000_000_123))
+    };
+    let event = record("a,b")
+        .with_header("ce_id", "event 1")
+        .with_header("ce_type", "order.paid")
+        .with_header("content-type", "text/csv")
+        .with_header("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+        .with_header("tracestate", "a=1")
+        .with_header("Own Name", "100% \"ü\"");
+    folder.append("log", [record(r#"{"n":1}"#), event, record("").with_payload(None)]);
+    folder.write("token", "t0ken");
+    folder.write("secret", format!("whsec_{}", STANDARD.encode(KEY)));
+    folder.write("c.toml", "turn_timeout = \"1m\"");
+    let options = "--park parked --config c.toml --http-token-file token --http-secret-file secret";
+    to_end(&folder, &server, options).ok();
+    let mut redrive = folder.command("parked redrive --log parked");
+    assert!(redrive.arg("acme/ü 7").output().unwrap().status.success());
+    to_end(&folder, &server, options).ok();
+
+    let log = folder.open("log");
+    let (uuid, mut facts) = (log.info().uuid.to_string(), BTreeSet::new());
+    block_on(log.close()).unwrap();
+    for (case, request) in ["json", "event", "tombstone", "redriven"].iter().zip(server.requests())
+    {
+        facts.insert(format!("{case}: {}", request.line));
+        for (name, value) in request.headers.iter().filter(|(name, _)| name != "host") {
+            let value = stable(&request, name, value).replace(&uuid, "{log}");
+            facts.insert(format!("{case}: {name}: {value}"));
+        }
+    }
+    assert_keeps("http", &facts);
+}
+
+/// Replaces what differs between runs, and keeps its format.
+fn stable(request: &Request, name: &str, value: &str) -> String {
+    match name {
+        "ce-deadline" | "ce-fencingtoken" | "webhook-timestamp" => {
+            value.replace(|it: char| it.is_ascii_digit(), "N")
+        }
+        "user-agent" => value.replace(env!("CARGO_PKG_VERSION"), "{version}"),
+        "webhook-signature" => {
+            let [id, time] = ["webhook-id", "webhook-timestamp"].map(|it| request.header(it));
+            let mac = Hmac::<Sha256>::new_from_slice(&KEY).unwrap();
+            let mac = mac.chain_update(format!("{id}.{time}.{}", request.text())).finalize();
+            value.replace(&STANDARD.encode(mac.into_bytes()), "{HMAC-SHA256 of id.timestamp.body}")
+        }
+        _ => value.to_owned(),
+    }
+}
