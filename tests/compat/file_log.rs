@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use procession::{
-    Batch, Budget, Class, ConsumerBuilder, Epoch, Failure, FileLog, GroupKey, Key, LetterKind,
-    Letters, Log, Offset, OffsetStore, Outcome, Partition, Policy, Position, Record, Sequence,
-    Stored, Turn, Want,
+    Batch, Budget, Class, ConsumerBuilder, Control, Epoch, Failure, FileLog, GroupKey, Key, Letter,
+    LetterKind, Letters, Log, Offset, OffsetStore, OpenOptions, Outcome, Partition, Policy,
+    Position, Record, Sequence, Stored, TenantLimits, Turn, Want,
 };
 use tempfile::TempDir;
 
@@ -146,7 +147,6 @@ fn a_released_isolated_tenant_continues_at_its_cursor() {
     let isolated = progress.isolated().unwrap();
     assert_eq!((isolated.isolated_tenants(), isolated.cursors.len()), (1, 1));
     assert_eq!(fixture.records().len(), 349);
-    let tenant = |key: &GroupKey| Some(key.as_str()?.split_once('/')?.0.into());
     let run = || fixture.run_with(|builder| builder.tenant("prefix", tenant));
     let held = "quiet/dead-1 quiet/parked-1 quiet/parked-2";
     assert_eq!(run(), fixture.unhandled_except(held));
@@ -207,6 +207,82 @@ fn a_released_recycled_segment_revives_no_record_after_a_crash() {
     assert_eq!(fixture.reopen().records(), payloads(first..handled + 4));
 }
 
+#[test]
+fn released_controls_still_pause_and_limit() {
+    let fixture = Fixture::copy_of("92ecc21/controls");
+    let limits = TenantLimits::new().weight(3).concurrency(5).turns_per_second(100).burst(7);
+    let slow = TenantLimits::new().turns_per(1, Duration::from_secs(60)).shared(true);
+    let stored = [
+        Control::PauseGroup("acme/paused 100%".into()),
+        Control::LimitTenant("acme".into(), limits),
+        Control::LimitTenant("initech".into(), slow),
+        Control::PauseTenant("globex".into()),
+    ];
+    let log = options(&fixture.folder, "controls").open_blocking().unwrap();
+    for builder in
+        [fixture.orders.subscribe("billing"), fixture.orders.subscribe("audit").controls(log)]
+    {
+        let consumer = builder.tenant("prefix", tenant).concurrency(1).until_end().build().unwrap();
+        let (handle, (sender, handled)) = (consumer.handle(), mpsc::channel());
+        let run = consumer.run_local(async |turn: Turn| {
+            let payload = payload(turn.record());
+            sender.send((payload.clone(), handle.stored_controls().unwrap())).unwrap();
+            match &*payload {
+                "acme/resumed-1" => {
+                    handle.store_control(Control::ResumeTenant("globex".into())).await?
+                }
+                "globex/a-1" => {
+                    handle.store_control(Control::ResumeGroup("acme/paused 100%".into())).await?
+                }
+                _ => false,
+            };
+            Ok::<_, procession::Error>(())
+        });
+        block_on(run).unwrap();
+        let (payloads, controls): (Vec<_>, Vec<_>) = handled.try_iter().unzip();
+        assert_eq!(controls[0], stored);
+        // The log has the keys in the opposite order.
+        let keys = ["acme/resumed", "globex/a", "acme/paused 100%"];
+        assert_eq!(payloads, keys.map(|key| [0, 1].map(|n| format!("{key}-{n}"))).concat());
+    }
+}
+
+#[test]
+fn a_released_park_log_expires_only_its_finished_letters() {
+    let mut fixture = Fixture::copy_of("92ecc21/expiring");
+    let readable = |log: &FileLog| {
+        by_group(
+            first_partition(log)
+                .iter()
+                .filter_map(Letter::read)
+                .map(|it| payload(&it.stored))
+                .collect(),
+        )
+    };
+    let (acme, globex) = ("acme/parked-0 acme/parked-1", "globex/parked-0 globex/parked-1");
+    assert_eq!(
+        readable(&fixture.parked),
+        format!("{acme} acme/released-0 acme/released-1 {globex}")
+    );
+    assert_eq!(letters(&fixture.parked), format!("{acme} {globex}"));
+
+    block_on(fixture.parked.close()).unwrap();
+    fixture.parked =
+        options(&fixture.folder, "parked").retain_for(Duration::ZERO).open_blocking().unwrap();
+    block_on(fixture.parked.trim()).unwrap();
+    assert_eq!(readable(&fixture.parked), format!("{acme} {globex}"));
+
+    let run = || fixture.run_with(|builder| builder.tenant("prefix", tenant));
+    let listed = block_on(Letters::new(fixture.parked.clone()).list()).unwrap();
+    let tenants: Vec<_> = listed.into_iter().map(|it| it.tenant).collect();
+    assert_eq!(tenants, [Some("acme".into()), Some("globex".into())]);
+    block_on(Letters::new(fixture.parked.clone()).of_tenant("acme").redrive_all()).unwrap();
+    fixture.append("acme/expired-2 acme/released-2");
+    assert_eq!(run(), format!("acme/expired-2 {acme} acme/released-2"));
+    block_on(fixture.parked.trim()).unwrap();
+    assert_eq!(readable(&fixture.parked), globex);
+}
+
 struct Fixture {
     orders: FileLog,
     parked: FileLog,
@@ -228,13 +304,9 @@ impl Fixture {
         Self::open(folder)
     }
 
-    /// Uses the generator's options, as an upgraded program would.
     fn open(folder: TempDir) -> Self {
-        let [orders, parked, dead] = Self::LOGS.map(|name| {
-            let options = FileLog::open(folder.path().join(name)).partitions(2);
-            let options = options.segment_bytes(16 << 10).round_bytes_max(3 << 10);
-            options.record_bytes_max(1000).progress_bytes(4 << 10).open_blocking().unwrap()
-        });
+        let [orders, parked, dead] =
+            Self::LOGS.map(|name| options(&folder, name).open_blocking().unwrap());
         Self { orders, parked, dead, folder }
     }
 
@@ -259,15 +331,7 @@ impl Fixture {
 
     /// The payloads in the first partition.
     fn records(&self) -> Vec<String> {
-        let (mut records, max) = (Vec::new(), Budget::MAX);
-        let mut from = block_on(self.orders.ends(Position::Earliest)).unwrap()[0];
-        while from < block_on(self.orders.ends(Position::End)).unwrap()[0] {
-            let want = Want { partition: Partition::new(0), from, max };
-            let chunk = block_on(self.orders.read(&[want], max)).unwrap().remove(0);
-            records.extend(chunk.records.iter().map(payload));
-            from = chunk.next;
-        }
-        records
+        first_partition(&self.orders).iter().map(payload).collect()
     }
 
     /// The payloads that the generator's handler has finished, one per line.
@@ -313,6 +377,28 @@ impl Fixture {
         assert_eq!(block_on(run).unwrap().turns_failed, 0);
         by_group(handled.try_iter().collect())
     }
+}
+
+/// The generator's options, which an upgraded program would keep.
+fn options(folder: &TempDir, name: &str) -> OpenOptions {
+    let options = FileLog::open(folder.path().join(name)).partitions(2).progress_bytes(4 << 10);
+    options.segment_bytes(16 << 10).round_bytes_max(3 << 10).record_bytes_max(1000)
+}
+
+fn first_partition(log: &FileLog) -> Vec<Stored> {
+    let (mut records, max) = (Vec::new(), Budget::MAX);
+    let mut from = block_on(log.ends(Position::Earliest)).unwrap()[0];
+    while from < block_on(log.ends(Position::End)).unwrap()[0] {
+        let want = Want { partition: Partition::new(0), from, max };
+        let chunk = block_on(log.read(&[want], max)).unwrap().remove(0);
+        records.extend(chunk.records);
+        from = chunk.next;
+    }
+    records
+}
+
+fn tenant(key: &GroupKey) -> Option<GroupKey> {
+    Some(key.as_str()?.split_once('/')?.0.into())
 }
 
 fn copy_folder(source: &Path, target: &Path) {

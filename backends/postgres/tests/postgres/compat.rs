@@ -1,18 +1,30 @@
 //! The log in the databases of releases. See `tests/compat/README.md` in the repository root.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
-use procession_core::{ConsumerBuilder, Letters, Log, Policy, Position, Stored, Turn};
+use procession_core::{
+    ConsumerBuilder, Control, Letter, Letters, Log, Policy, Position, Stored, TenantLimits, Turn,
+};
 use procession_postgres::{PostgresLog, migrations};
 use sha2::{Digest, Sha256};
 use sqlx::{AssertSqlSafe, PgPool};
 
 use crate::support::{Seen, commit, database, execute, number, numbered, read_all};
 
+/// What `postgres_log_fixture.rs` and `plain_tables_fixture.rs` wrote. Their comments describe it.
+const SEGMENT_TABLES: &str = include_str!("../fixtures/1160061-logs.sql");
+const PLAIN_TABLES: &str = include_str!("../fixtures/92ecc21-logs.sql");
+
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn released_logs_continue_after_an_upgrade_in_place() {
-    let pool = restore_logs().await;
+    upgrade_in_place(SEGMENT_TABLES).await;
+    check_invoices(&upgrade_in_place(PLAIN_TABLES).await).await;
+}
+
+async fn upgrade_in_place(dump: &str) -> PgPool {
+    let pool = restore_logs(dump).await;
     // The database gets the identity and the transaction ids of the one that the release wrote to.
     let adopt = "UPDATE procession_log_ticks SET origin = procession_log_origin();
         UPDATE procession_log_progress SET origin = procession_log_origin();
@@ -24,12 +36,16 @@ async fn released_logs_continue_after_an_upgrade_in_place() {
     let orders = check_logs(&pool).await;
     let ends = orders.ends(Position::End).await.unwrap();
     assert_eq!(ends.iter().map(|it| it.get()).sum::<u64>(), 240, "no offset is left out");
+    pool
 }
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn released_logs_continue_after_a_restore_of_their_dump() {
-    check_logs(&restore_logs().await).await;
+    check_logs(&restore_logs(SEGMENT_TABLES).await).await;
+    let pool = restore_logs(PLAIN_TABLES).await;
+    check_logs(&pool).await;
+    check_invoices(&pool).await;
 }
 
 #[test]
@@ -38,7 +54,11 @@ fn released_migrations_are_unchanged() {
         .iter()
         .map(|it| format!("{:x}  migrations/{}.sql", Sha256::digest(it.sql), it.name))
         .collect();
-    for released in include_str!("../fixtures/1160061-migrations.sha256").lines() {
+    let releases = [
+        include_str!("../fixtures/1160061-migrations.sha256"),
+        include_str!("../fixtures/92ecc21-migrations.sha256"),
+    ];
+    for released in releases.into_iter().flat_map(str::lines) {
         assert!(lines.iter().any(|it| it == released), "add a migration instead: {released}");
     }
 }
@@ -84,10 +104,9 @@ async fn restore(pool: &PgPool, dump: &str) {
     execute(pool, &format!("BEGIN; SET LOCAL check_function_bodies = false; {dump} COMMIT")).await;
 }
 
-/// The tables that `postgres_log_fixture.rs` filled with release 1160061. Its comments describe them.
-async fn restore_logs() -> PgPool {
+async fn restore_logs(dump: &str) -> PgPool {
     let pool = database().await.pool;
-    restore(&pool, include_str!("../fixtures/1160061-logs.sql")).await;
+    restore(&pool, dump).await;
     pool
 }
 
@@ -130,8 +149,45 @@ async fn check_logs(pool: &PgPool) -> PostgresLog {
     orders
 }
 
+/// Checks the expiring park log and the stored controls.
+async fn check_invoices(pool: &PgPool) {
+    let keys = async |log: &PostgresLog| -> Vec<String> {
+        let records = read_all(log).await;
+        let letters = records.iter().filter_map(|(_, it)| Letter::read(it));
+        letters.map(|it| it.stored.key().unwrap().to_string()).collect()
+    };
+    let parked = PostgresLog::open(pool, "expiring").await.unwrap();
+    assert_eq!(keys(&parked).await, ["acme/released", "acme/parked"]);
+    let parked = PostgresLog::open(pool, "expiring").retain_for(Duration::ZERO).await.unwrap();
+    let trim =
+        "SELECT count(*) FROM procession_logs WHERE name = 'expiring' AND procession_log_trim(id)";
+    while number(pool, trim).await > 0 {}
+    assert_eq!(keys(&parked).await, ["acme/parked"]);
+    assert_eq!(Letters::new(parked.clone()).of_tenant("acme").redrive_all().await.unwrap(), 1);
+
+    let builder = PostgresLog::open(pool, "invoices").await.unwrap().subscribe("mail");
+    let builder = builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()));
+    let consumer = builder.on_exhausted(Policy::park(parked)).until_end().build().unwrap();
+    let (handle, (sender, handled)) = (consumer.handle(), mpsc::channel());
+    let run = consumer.run(move |turn: Turn| {
+        std::future::ready(sender.send((turn.group().cloned(), handle.stored_controls())))
+    });
+    run.await.unwrap();
+    let controls = vec![
+        Control::PauseGroup("acme/paused 100%".into()),
+        Control::LimitTenant("acme".into(), TenantLimits::new().weight(3).concurrency(5)),
+        Control::PauseTenant("globex".into()),
+    ];
+    assert_eq!(Vec::from_iter(handled.try_iter()), [(Some("acme/parked".into()), Some(controls))]);
+}
+
 /// The partition, offset, log time and payload of each record in the release's segments of `orders`.
 async fn copied_records(pool: &PgPool) -> Vec<(i32, i64, i64, Vec<u8>)> {
+    if number(pool, "SELECT count(to_regclass('procession_log_records'))").await == 1 {
+        let sql = r#"SELECT partition, "offset", time_ms, payload FROM procession_log_records
+            WHERE log = (SELECT id FROM procession_logs WHERE name = 'orders')"#;
+        return sqlx::query_as(sql).fetch_all(pool).await.unwrap();
+    }
     let sql = r#"SELECT string_agg(
             format('SELECT partition, "offset", time_ms, payload FROM procession_log_%s_%s', log, segment), ' UNION ALL ')
         FROM procession_log_segments JOIN procession_logs ON id = log WHERE name = 'orders'"#;

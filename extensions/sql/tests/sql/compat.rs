@@ -16,9 +16,10 @@ const VERSION: &str = "SELECT max(version) FROM procession_migrations";
 
 #[tokio::test]
 async fn released_tables_keep_their_contents_on_sqlite() {
-    let files: [&[u8]; 2] = [
+    let files: [&[u8]; 3] = [
         include_bytes!("../fixtures/6162ec9-sqlite.db"),
         include_bytes!("../fixtures/1160061-sqlite.db"),
+        include_bytes!("../fixtures/92ecc21-sqlite.db"),
     ];
     for file in files {
         let (pool, _folder) = copy(file).await;
@@ -34,6 +35,7 @@ async fn released_tables_keep_their_contents_on_postgres() {
     let dumps = [
         include_str!("../fixtures/6162ec9-postgres.sql"),
         include_str!("../fixtures/1160061-postgres.sql"),
+        include_str!("../fixtures/92ecc21-postgres.sql"),
     ];
     for dump in dumps {
         let pool = restore(dump).await;
@@ -47,12 +49,15 @@ async fn released_tables_keep_their_contents_on_postgres() {
 async fn released_timers_and_outbox_numbers_continue_on_sqlite() {
     let (pool, _folder) = copy(include_bytes!("../fixtures/1160061-sqlite.db")).await;
     check_additions(&pool).await;
+    let (pool, _folder) = copy(include_bytes!("../fixtures/92ecc21-sqlite.db")).await;
+    check_additions(&pool).await;
 }
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn released_timers_and_outbox_numbers_continue_on_postgres() {
     check_additions(&restore(include_str!("../fixtures/1160061-postgres.sql")).await).await;
+    check_additions(&restore(include_str!("../fixtures/92ecc21-postgres.sql")).await).await;
 }
 
 #[test]
@@ -64,7 +69,11 @@ fn released_migrations_are_unchanged() {
             format!("{:x}  migrations/{folder}/{}.sql", Sha256::digest(it.sql), it.name)
         }));
     }
-    for released in include_str!("../fixtures/1160061-migrations.sha256").lines() {
+    let releases = [
+        include_str!("../fixtures/1160061-migrations.sha256"),
+        include_str!("../fixtures/92ecc21-migrations.sha256"),
+    ];
+    for released in releases.into_iter().flat_map(str::lines) {
         assert!(lines.iter().any(|it| it == released), "add a migration instead: {released}");
     }
 }
