@@ -12,7 +12,9 @@ use async_trait::async_trait;
 
 pub use crate::log_info::{Durability, LogInfo};
 use crate::resize::{Barrier, Growth, Resize};
+use crate::runtime::BoxFuture;
 use crate::store::OffsetStore;
+use crate::sync::{Mutex, lock};
 use crate::types::{
     Budget, Epoch, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId, Record, RoutingEpoch,
     Sequence, Stored, Timestamp,
@@ -135,7 +137,7 @@ pub trait Log: Send + Sync {
     }
 
     /// Appends a batch, in call order. The returned future resolves with one outcome per record.
-    /// The append proceeds even if the future is never polled.
+    /// The append proceeds even if the future is never polled. For an async client, see [`Appending::from_future`].
     ///
     /// # Errors
     /// The call itself cannot fail. Each record's [`Outcome`] is stored, refused (with the record)
@@ -517,6 +519,36 @@ impl Appending {
         Self(AppendingState::Waiting { receipts, first, count })
     }
 
+    /// Wraps a future that waits for the outcomes of a batch: one per record, in order. [`base`](Self::base) is `None`.
+    ///
+    /// **The future must not do the write.** The caller may poll it late, in any order, or never. Before `append`
+    /// returns, queue the batch with its [`permit`](Batch::permit) for a task or thread that writes in queue order.
+    /// Spawning a task per batch does not keep the order.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// use futures::channel::{mpsc, oneshot};
+    ///
+    /// type Job = (Batch, oneshot::Sender<OneOrMany<Outcome>>);
+    ///
+    /// // The producer bounds the queue, as long as the writer keeps each permit until its batch is written.
+    /// fn append(writer: &mpsc::UnboundedSender<Job>, batch: Batch) -> Appending {
+    ///     let count = batch.records.len();
+    ///     let (reply, outcomes) = oneshot::channel();
+    ///     // If the writer has stopped, this drops `reply`.
+    ///     let _ = writer.unbounded_send((batch, reply));
+    ///     Appending::from_future(async move {
+    ///         let unknown = |_| Outcome::Unknown(Error::new(ErrorKind::Closed, "append"));
+    ///         outcomes.await.unwrap_or_else(|_| (0..count).map(unknown).collect())
+    ///     })
+    /// }
+    /// ```
+    pub fn from_future(
+        outcomes: impl Future<Output = OneOrMany<Outcome>> + Send + 'static,
+    ) -> Self {
+        Self::waiting(Arc::new(FutureReceipts(Mutex::new(Box::pin(outcomes)))), 0, 0)
+    }
+
     /// The number of the first record of a stamped batch, as given or as assigned by the log.
     /// `None` before the log has accepted the batch, after the future has resolved, and for
     /// unstamped batches.
@@ -526,6 +558,15 @@ impl Appending {
             AppendingState::Ready(_) => None,
             AppendingState::Waiting { receipts, .. } => receipts.base(),
         }
+    }
+}
+
+/// Belongs to one [`Appending`], so it ignores the range. The lock only makes it `Sync`.
+struct FutureReceipts(Mutex<BoxFuture<'static, OneOrMany<Outcome>>>);
+
+impl Receipts for FutureReceipts {
+    fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
+        lock(&self.0).as_mut().poll(cx)
     }
 }
 
@@ -552,6 +593,7 @@ impl fmt::Debug for Appending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             AppendingState::Ready(_) => f.write_str("Appending(ready)"),
+            AppendingState::Waiting { count: 0, .. } => f.write_str("Appending(waiting)"),
             AppendingState::Waiting { first, count, .. } => {
                 write!(f, "Appending(waiting for {count} from {first})")
             }
