@@ -16,11 +16,12 @@
 //! factory, or on its [`Subject`]. A check that needs one prints a line with "declared: …".
 //!
 //! The checks need no runtime, fixed ports or sleeps. They run on `futures::executor::block_on`,
-//! and each wait times out after [`patience`].
+//! or [on your runtime](log_suite#on-a-runtime), and each wait times out after [`patience`].
 
 mod patience;
 mod random;
 mod suite;
+mod threads;
 
 pub mod executor;
 pub mod log;
@@ -37,6 +38,8 @@ pub use store::StoreFactory;
 #[doc(hidden)]
 pub mod __private {
     pub use futures::executor::block_on;
+
+    pub use crate::threads::run_on;
 }
 
 /// Prints that a capability is missing, so that a skipped check is visible.

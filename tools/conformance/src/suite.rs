@@ -35,13 +35,25 @@
 /// procession_conformance::log_suite!(MyLogs);
 /// # fn main() {}
 /// ```
+///
+/// # On a runtime
+/// If the backend needs a runtime, as a sqlx pool needs tokio, pass a function that runs a future on it:
+///
+/// ```text
+/// static TOKIO: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+///
+/// log_suite!(MyLogs::connect().await, block_on = |check| TOKIO.block_on(check));
+/// ```
+///
+/// The factory expression then runs on that runtime, and may use `.await`. A check may call the function from several
+/// threads at once, so it must use the same runtime each time.
 #[macro_export]
 macro_rules! log_suite {
-    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
-        $crate::log_suite!(@each ignore = $reason, $factory);
+    (#[ignore = $reason:literal] $factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::log_suite!(@each ignore = $reason, $factory $(, $block_on)?);
     };
-    (@each $attribute:meta, $factory:expr) => {
-        $crate::__async_suite! { $attribute, log_suite, log, $factory;
+    (@each $attribute:meta, $factory:expr $(, $block_on:expr)?) => {
+        $crate::__async_suite! { $attribute, log_suite, log, $factory, [$($block_on)?];
             appends_in_call_order_however_futures_are_polled
             a_batch_keeps_its_order_and_its_partitions
             receipts_name_the_place_and_the_level
@@ -63,8 +75,8 @@ macro_rules! log_suite {
             reading_below_the_earliest_is_trimmed
         }
     };
-    ($factory:expr $(,)?) => {
-        $crate::log_suite!(@each cfg(test), $factory);
+    ($factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::log_suite!(@each cfg(test), $factory $(, $block_on)?);
     };
 }
 
@@ -73,14 +85,14 @@ macro_rules! log_suite {
 /// Takes a [`StoreFactory`](crate::StoreFactory) expression, which is evaluated once per
 /// check: `procession_conformance::store_suite!(MyStores);`
 ///
-/// Accepts `#[ignore = "reason"]` before the expression, like [`log_suite!`](crate::log_suite).
+/// Accepts `#[ignore = "reason"]` before the expression and `block_on = …` after it, like [`log_suite!`](crate::log_suite).
 #[macro_export]
 macro_rules! store_suite {
-    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
-        $crate::store_suite!(@each ignore = $reason, $factory);
+    (#[ignore = $reason:literal] $factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::store_suite!(@each ignore = $reason, $factory $(, $block_on)?);
     };
-    (@each $attribute:meta, $factory:expr) => {
-        $crate::__async_suite! { $attribute, store_suite, store, $factory;
+    (@each $attribute:meta, $factory:expr $(, $block_on:expr)?) => {
+        $crate::__async_suite! { $attribute, store_suite, store, $factory, [$($block_on)?];
             a_new_key_needs_a_start
             the_start_of_a_new_key_is_kept
             every_claim_raises_the_epoch
@@ -98,8 +110,8 @@ macro_rules! store_suite {
             no_epoch_is_above_the_last_one
         }
     };
-    ($factory:expr $(,)?) => {
-        $crate::store_suite!(@each cfg(test), $factory);
+    ($factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::store_suite!(@each cfg(test), $factory $(, $block_on)?);
     };
 }
 
@@ -108,14 +120,14 @@ macro_rules! store_suite {
 /// Takes a [`MembershipFactory`](crate::MembershipFactory) expression, which is evaluated once per check:
 /// `procession_conformance::membership_suite!(MyMembers::default());`
 ///
-/// Accepts `#[ignore = "reason"]` before the expression, like [`log_suite!`](crate::log_suite).
+/// Accepts `#[ignore = "reason"]` before the expression and `block_on = …` after it, like [`log_suite!`](crate::log_suite).
 #[macro_export]
 macro_rules! membership_suite {
-    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
-        $crate::membership_suite!(@each ignore = $reason, $factory);
+    (#[ignore = $reason:literal] $factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::membership_suite!(@each ignore = $reason, $factory $(, $block_on)?);
     };
-    (@each $attribute:meta, $factory:expr) => {
-        $crate::__async_suite! { $attribute, membership_suite, membership, $factory;
+    (@each $attribute:meta, $factory:expr $(, $block_on:expr)?) => {
+        $crate::__async_suite! { $attribute, membership_suite, membership, $factory, [$($block_on)?];
             every_subscription_gets_every_record_once_and_in_order
             members_share_the_partitions_of_several_logs
             members_list_each_other
@@ -126,8 +138,8 @@ macro_rules! membership_suite {
             deleted_records_stop_a_member_unless_it_skips_them
         }
     };
-    ($factory:expr $(,)?) => {
-        $crate::membership_suite!(@each cfg(test), $factory);
+    ($factory:expr $(, block_on = $block_on:expr)? $(,)?) => {
+        $crate::membership_suite!(@each cfg(test), $factory $(, $block_on)?);
     };
 }
 
@@ -200,7 +212,13 @@ macro_rules! __executor_suite {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __async_suite {
-    ($attribute:meta, $module:ident, $checks:ident, $factory:expr; $($name:ident)*) => {
+    (@run $check:path, $factory:expr, []) => {
+        $crate::__private::block_on($check(&$factory))
+    };
+    (@run $check:path, $factory:expr, [$block_on:expr]) => {
+        $crate::__private::run_on($block_on, async { $check(&$factory).await })
+    };
+    ($attribute:meta, $module:ident, $checks:ident, $factory:expr, $block_on:tt; $($name:ident)*) => {
         mod $module {
             #[allow(unused_imports, reason = "the factory may be named by a full path")]
             use super::*;
@@ -209,7 +227,7 @@ macro_rules! __async_suite {
                 #[test]
                 #[$attribute]
                 fn $name() {
-                    $crate::__private::block_on($crate::$checks::$name(&$factory));
+                    $crate::__async_suite!(@run $crate::$checks::$name, $factory, $block_on);
                 }
             )*
         }

@@ -1,14 +1,15 @@
 //! Reopening, trimming and permits.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
 
+use futures::StreamExt;
+use futures::channel::mpsc::{UnboundedSender, unbounded};
 use procession_core::{Batch, Budget, Credit, ErrorKind, Outcome, Partition, Permit, Position};
 
 use super::LogFactory;
 use super::tools::*;
 use crate::declared;
-use crate::patience::{patience, soon};
+use crate::patience::soon;
 
 /// A reopened log keeps its identity, partitions, router and records. New offsets are above every
 /// offset read before, and sequences continue.
@@ -57,12 +58,12 @@ pub async fn survives_a_reopen(factory: &dyn LogFactory) {
     assert_eq!(numbers(&records), [28, 31], "appends continue after the existing records");
 }
 
-struct ReleasedBytes(Sender<u64>);
+struct ReleasedBytes(UnboundedSender<u64>);
 
 impl Credit for ReleasedBytes {
     fn give_back(&self, bytes: u64) {
         // The receiver is gone if the check has already failed.
-        let _ = self.0.send(bytes);
+        let _ = self.0.unbounded_send(bytes);
     }
 }
 
@@ -73,7 +74,7 @@ impl Credit for ReleasedBytes {
 /// If the log breaks the contract.
 pub async fn a_permit_comes_home_whatever_became_of_its_batch(factory: &dyn LogFactory) {
     let log = new_log(factory).await;
-    let (sender, home) = channel();
+    let (sender, mut home) = unbounded();
     let credit: Arc<dyn Credit> = Arc::new(ReleasedBytes(sender));
     let unknown = Partition::new(log.info().partitions.get());
     let cases = [(P0, "stored"), (unknown, "refused"), (P0, "dropped")];
@@ -86,13 +87,15 @@ pub async fn a_permit_comes_home_whatever_became_of_its_batch(factory: &dyn LogF
             let is_stored = matches!(outcomes.as_slice(), [Outcome::Stored(_)]);
             assert_eq!(is_stored, became == "stored", "a batch that should be {became}");
         }
-        let back = home.recv_timeout(patience()).unwrap_or_else(|_| {
-            panic!(
-                "the permit of a batch that was {became} was never released: drop it when \
-                    the log no longer holds the batch, whatever the outcome"
-            )
-        });
-        assert_eq!(back, bytes, "a permit must release all its bytes");
+        let kept = format!(
+            "the permit of a batch that was {became} was never released: drop it when \
+             the log no longer holds the batch, whatever the outcome"
+        );
+        assert_eq!(
+            soon(home.next(), &kept).await,
+            Some(bytes),
+            "a permit must release all its bytes"
+        );
     }
 }
 

@@ -12,6 +12,7 @@ use procession_core::{Batch, Log, Version};
 use super::LogFactory;
 use super::tools::*;
 use crate::patience::soon;
+use crate::threads;
 
 /// A change wakes every waiter, through the waker of its latest poll. A change between reading and
 /// waiting is not lost, including in 200 races with appends from another thread.
@@ -107,10 +108,16 @@ async fn appends_race_with_waits(log: &Arc<dyn Log>) {
     const ROUNDS: usize = 200;
     let (go, rounds) = std::sync::mpsc::sync_channel::<usize>(0);
     let writer = {
-        let log = Arc::clone(log);
+        let (log, block_on) = (Arc::clone(log), threads::block_on());
         std::thread::spawn(move || {
             for n in rounds {
-                drop(log.append(Batch::one(P1, numbered("a", n))));
+                let log = Arc::clone(&log);
+                let append = move || drop(log.append(Batch::one(P1, numbered("a", n))));
+                // Waiting for the next round inside `block_on` could stall a runtime that has one thread.
+                match block_on {
+                    Some(block_on) => block_on(Box::pin(async move { append() })),
+                    None => append(),
+                }
             }
         })
     };

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use futures::future::{RemoteHandle, join_all};
 use procession_core::{
     Bare, ConsumerBuilder, Error, Handle, Log, PartitionId, Producer, Record, Runtime, Summary,
@@ -17,6 +16,7 @@ use procession_core::{
 use super::MembershipFactory;
 use crate::log::LogSetup;
 use crate::patience::soon;
+use crate::threads::spawn;
 
 pub(super) const PARTITIONS: usize = 4;
 /// Enough to reach every partition.
@@ -77,9 +77,7 @@ impl<'a> Site<'a> {
                 Ok::<_, Error>(())
             }
         };
-        let (task, run) = consumer.run(handler).remote_handle();
-        Bare.spawn(Box::pin(task));
-        Member { handle, run }
+        Member { handle, run: spawn(consumer.run(handler)) }
     }
 }
 

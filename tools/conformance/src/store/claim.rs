@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use futures::executor::block_on;
 use procession_core::{Epoch, ErrorKind, Offset};
 
 use super::StoreFactory;
 use super::tools::*;
+use crate::threads::spawn;
 
 /// Claiming a new key without a start returns `None` and stores nothing.
 ///
@@ -74,15 +74,18 @@ pub async fn concurrent_claims_get_different_epochs(factory: &dyn StoreFactory) 
     let threads: Vec<_> = (0..4)
         .map(|_| {
             let store = Arc::clone(&store);
-            std::thread::spawn(move || {
-                let one = || block_on(claim(&*store, &key("s", 1, 0), 0)).0;
-                (0..25).map(|_| one()).collect::<Vec<_>>()
+            spawn(async move {
+                let mut claimed = Vec::new();
+                for _ in 0..25 {
+                    claimed.push(claim(&*store, &key("s", 1, 0), 0).await.0);
+                }
+                claimed
             })
         })
         .collect();
     let mut epochs = Vec::new();
     for thread in threads {
-        let claimed = thread.join().expect("a claim on another thread succeeds");
+        let claimed = thread.await;
         assert!(claimed.is_sorted(), "epochs grow from claim to claim: {claimed:?}");
         epochs.extend(claimed);
     }

@@ -20,6 +20,18 @@ mod gaps_are_not_wrong {
     procession_conformance::log_suite!(GapLogs);
 }
 
+#[test]
+fn a_check_fails_on_another_runtime_too_and_if_it_is_not_run() {
+    use procession_conformance::__private::run_on;
+    use procession_conformance::store::concurrent_claims_get_different_epochs;
+
+    let check =
+        |bug| async move { concurrent_claims_get_different_epochs(&BrokenStores::new(bug)).await };
+    run_on(block_on, check(StoreBug::None));
+    fails(|| run_on(block_on, check(StoreBug::KeepsTheEpoch)), StoreBug::KeepsTheEpoch);
+    fails(|| run_on(drop, check(StoreBug::None)), "a `block_on` that runs nothing");
+}
+
 #[track_caller]
 fn fails(check: impl FnOnce(), bug: impl std::fmt::Debug) {
     assert!(catch_unwind(AssertUnwindSafe(check)).is_err(), "the check lets {bug:?} pass");
