@@ -10,8 +10,8 @@ use siphasher::sip::SipHasher13;
 /// A pure function from a key to a partition, like a Kafka partitioner.
 ///
 /// For the life of a log, the same key and partition count must give the same partition in every
-/// process and version. The [`id`](Self::id) is stored when the log is created and checked whenever
-/// it is opened, so change the id when the function changes.
+/// process and version. A file log stores the [`id`](Self::id) and checks it whenever it is opened,
+/// so change the id when the function changes. Kafka stores none, so nothing checks that producers agree.
 ///
 /// ```
 /// use procession_core::{Router, router};
@@ -23,8 +23,11 @@ use siphasher::sip::SipHasher13;
 /// ```
 ///
 /// # For implementors
-/// - Return a number below `partitions`. A log refuses the record otherwise.
-/// - Do not use a clock, randomness or mutable state.
+/// Run `router_suite!` from `procession-conformance`. It checks each of these rules:
+/// - `every_key_has_a_partition_below_the_count`: a log refuses the record otherwise. Accept any bytes; records
+///   without a key may be routed as the empty one
+/// - `a_key_always_gets_the_same_partition`: do not use a clock, randomness or mutable state
+/// - `the_id_is_stable_and_can_be_stored`
 pub trait Router: Send + Sync {
     /// The identity that is stored in the log.
     fn id(&self) -> RouterId;

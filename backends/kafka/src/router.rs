@@ -78,6 +78,18 @@ fn murmur2(data: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
+    mod java {
+        procession_conformance::router_suite!(crate::Murmur2);
+    }
+
+    mod librdkafka {
+        procession_conformance::router_suite!(crate::ConsistentCrc32);
+    }
+
+    mod sarama {
+        procession_conformance::router_suite!(crate::Fnv1a);
+    }
+
     /// From `Utils.toPositive(Utils.murmur2(key))` of Kafka's own Java client 4.3.1: keys, and their
     /// partitions of 7, 12 and 1000.
     const JAVA: &[(&[u8], [u32; 3])] = &[

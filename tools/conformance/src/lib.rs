@@ -1,15 +1,16 @@
-//! Conformance tests for procession logs, offset stores, memberships and executors.
+//! Conformance tests for procession logs, offset stores, routers, memberships and executors.
 //!
 //! Each macro generates one `#[test]` per check. The trait pages of `procession-core` list the
 //! checks by name.
 //!
 //! - [`log_suite!`] for a [`Log`](procession_core::Log), from a [`LogFactory`]
 //! - [`store_suite!`] for an [`OffsetStore`](procession_core::OffsetStore), from a [`StoreFactory`]
+//! - [`router_suite!`] for a [`Router`](procession_core::Router)
 //! - [`membership_suite!`] for a [`Membership`](procession_core::Membership) or a
 //!   [`Coordinator`](procession_core::Coordinator), from a [`MembershipFactory`]
 //! - [`executor_suite!`] for a [`GroupExecutor`](procession_core::GroupExecutor), from a closure
 //!
-//! Each check is also a public function in [`log`], [`store`], [`membership`] or [`executor`]. On failure it
+//! Each check is also a public function in [`log`], [`store`], [`router`], [`membership`] or [`executor`]. On failure it
 //! panics with what it observed and the rule that was broken.
 //!
 //! A backend declares the capabilities it lacks: in its `LogInfo`, by returning `None` from its
@@ -26,6 +27,7 @@ mod threads;
 pub mod executor;
 pub mod log;
 pub mod membership;
+pub mod router;
 pub mod store;
 
 pub use executor::{ExecutorSetup, Knob, Subject};

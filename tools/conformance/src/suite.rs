@@ -191,6 +191,38 @@ macro_rules! executor_suite {
     };
 }
 
+/// Generates a `#[test]` for every check in [`router`](crate::router), in a module `router_suite`.
+///
+/// Takes a [`Router`](procession_core::Router) expression, which is evaluated several times.
+///
+/// ```no_run
+/// procession_conformance::router_suite!(procession_core::SipRouter::new(7));
+/// # fn main() {}
+/// ```
+#[macro_export]
+macro_rules! router_suite {
+    (@each $router:expr; $($name:ident)*) => {
+        mod router_suite {
+            #[allow(unused_imports, reason = "the router may be named by a full path")]
+            use super::*;
+
+            $(
+                #[test]
+                fn $name() {
+                    $crate::router::$name(|| $router);
+                }
+            )*
+        }
+    };
+    ($router:expr $(,)?) => {
+        $crate::router_suite! { @each $router;
+            every_key_has_a_partition_below_the_count
+            a_key_always_gets_the_same_partition
+            the_id_is_stable_and_can_be_stored
+        }
+    };
+}
+
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __executor_suite {

@@ -23,3 +23,6 @@ pub(super) fn hash(key: &[u8]) -> i64 {
     let digest = Sha256::digest(key);
     i64::from_be_bytes(std::array::from_fn(|index| digest[index])) & i64::MAX
 }
+
+#[cfg(test)]
+procession_conformance::router_suite!(Sha256Router);

@@ -5,3 +5,4 @@
 mod backends;
 mod executors;
 mod memberships;
+mod routers;
