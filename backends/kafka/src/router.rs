@@ -1,6 +1,7 @@
 //! Partitioners that are compatible with common Kafka clients.
 
 use std::num::NonZeroU32;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use procession_core::{Router, RouterId};
 
@@ -52,6 +53,18 @@ impl Router for Fnv1a {
         // The absolute value, which differs from masking the sign bit.
         hash.cast_signed().unsigned_abs() % partitions.get()
     }
+}
+
+/// Whether a key that is in partition q after `count` has doubled was in q mod `count`, as far as a sample shows.
+pub(crate) fn splits_partitions(router: &dyn Router, count: u32) -> bool {
+    let doubled = count.checked_mul(2).and_then(NonZeroU32::new);
+    let Some((count, doubled)) = NonZeroU32::new(count).zip(doubled) else { return true };
+    let splits = |n: u32| {
+        let key = format!("{:016}", murmur2(&n.to_be_bytes()));
+        router.route(key.as_bytes(), doubled) % count == router.route(key.as_bytes(), count)
+    };
+    // A router that accepts only its application's keys cannot be sampled.
+    catch_unwind(AssertUnwindSafe(|| (0..64).all(splits))).unwrap_or(true)
 }
 
 fn murmur2(data: &[u8]) -> u32 {

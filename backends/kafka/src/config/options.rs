@@ -12,7 +12,7 @@ use super::oauth::{OAuthToken, Tokens};
 use super::protocol::Protocol;
 use super::reserved;
 use super::settings::Settings;
-use crate::router::Murmur2;
+use crate::router::{Murmur2, splits_partitions};
 
 /// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
 /// They apply to all producers and members of the log.
@@ -234,6 +234,8 @@ impl KafkaOptions {
     ///   If another tool makes that change, the members warn that order is not kept, and continue.
     ///
     /// # Other settings
+    /// - Your own [`router`](Self::router) must take a hash modulo the partition count. `connect` tries some keys, and
+    ///   refuses one that does not, such as a jump hash.
     /// - Your own `store` must implement `OffsetStore::read`.
     /// - If growth spreads an `ordering_key` over several partitions, the consumer stops.
     /// - The setting belongs to each log. `matching` applies it to all topics.
@@ -250,6 +252,12 @@ impl KafkaOptions {
             Some("the broker list contains a zero byte")
         } else if self.growth_barrier == Some(0) {
             Some("`growth_barrier` is 0; pass the partition count from before the topic grew")
+        } else if self.growth_barrier.is_some_and(|count| !splits_partitions(&*self.router, count))
+        {
+            Some(
+                "`growth_barrier` cannot keep order with this router; use one that takes a hash of the key modulo \
+                 the partition count, or remove `growth_barrier` and drain the topic before it grows",
+            )
         } else {
             None
         };
@@ -283,6 +291,33 @@ impl fmt::Debug for KafkaOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_growth_barrier_is_refused_with_a_router_whose_keys_it_would_reorder() {
+        use procession_core::{SipRouter, router};
+
+        let options = || KafkaOptions::new("127.0.0.1:1".to_owned(), "topic".to_owned());
+        let ranges = || {
+            router("ranges", |key, count| {
+                Murmur2.route(key, 256.try_into().unwrap()) * count.get() / 256
+            })
+        };
+        options().router(ranges()).check().unwrap();
+        let error = options().router(ranges()).growth_barrier(4).check().unwrap_err();
+        assert!(error.to_string().contains("cannot keep order with this router"), "{error}");
+
+        let numbers =
+            router("numbers", |key, count| u32::from_be_bytes(key.try_into().unwrap()) % count);
+        for options in [
+            options(),
+            options().router(crate::ConsistentCrc32),
+            options().router(crate::Fnv1a),
+            options().router(SipRouter::new(7)),
+            options().router(numbers),
+        ] {
+            options.growth_barrier(3).check().unwrap();
+        }
+    }
 
     #[test]
     fn properties_with_promises_are_refused_with_the_reason() {
