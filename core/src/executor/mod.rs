@@ -62,12 +62,25 @@ use crate::types::{AbsentKey, Budget, Claim, Offset, Progress};
 ///   through the bounds below.
 /// - **No loss.** [Progress](Self::progress) never covers a record that is not terminal. Records
 ///   that a verdict leaves unfinished stay at the head of their scope.
+/// - **Turns.** A turn has at least one record, as it was admitted, and no more than the batch size. It names the
+///   current claim, and a [`TurnId`] that was never used before.
+/// - **Attempts.** [`Turn::attempt`] is one more than the counted attempts of the turn's first record under this
+///   claim; [`Rest`] says which count. Diverts follow the same rule: the divert after a failed first attempt has
+///   attempt 2, and its own verdict counts like any other. A record that was behind the first of a turn may count that
+///   turn or not, but must if it is the one to divert.
+/// - **Draining.** A [draining](Revoke::Drain) claim starts no turn, not even a retry or a divert. Chunks that arrive
+///   for it are dropped and do not advance its progress, and [`gone`](Self::gone) is ignored. Its waiting records may
+///   be dropped, but stay unfinished.
 /// - **No repeats.** Records covered by the progress given to [`assign`](Self::assign) never run.
-/// - **Fencing.** A claim is *stale* once it is fenced or replaced. Calls with a stale claim or an
-///   ended [`TurnId`] change nothing. A turn that outlives its claim (a zombie) blocks its scope
-///   until it completes, and its verdict changes no progress.
-/// - **Bounds.** [`credit`](Self::credit) limits the records and bytes in memory. If progress has a
-///   size limit, it never exceeds it.
+/// - **Fencing.** A claim is *stale* once it is fenced or replaced, or if it was never assigned. Calls with a stale
+///   claim or an ended [`TurnId`] change nothing, and return `None`, 0 or [`Completed::default`]. A turn that outlives
+///   its claim (a zombie) blocks its scope until it completes. Its verdict changes no progress and ends no drain. A new
+///   claim inherits no attempts, back-offs, pending loads or pending diverts.
+/// - **Bounds.** [`credit`](Self::credit) limits the records and bytes in memory to the budget, plus one record
+///   per partition. While credit from before an assignment is outstanding, twice the budget is allowed. If progress has
+///   a size limit, it never exceeds it.
+/// - **Liveness.** A live claim gets credit when nothing is held. Its lowest unfinished record can run however small
+///   the limit on progress is.
 /// - **Time.** The current time comes only from the `now` arguments.
 ///
 /// # What a custom executor lacks
@@ -117,8 +130,8 @@ pub trait GroupExecutor: Send {
     fn assign(&mut self, claim: Claim, progress: &Progress, now: Instant);
 
     /// Adds records: either new ones, ascending from the claim's fetch position, or the answer to a
-    /// [`Next::Load`], which is never treated as new. Finished records and records of a stale claim
-    /// are dropped.
+    /// [`Next::Load`], which is never treated as new. Finished records and records of a stale or draining
+    /// claim are dropped.
     ///
     /// Every offset below the chunk's `next` has been delivered or does not exist. An empty chunk
     /// that advances `next` therefore advances [`progress`](Self::progress) too, once everything
@@ -127,6 +140,9 @@ pub trait GroupExecutor: Send {
 
     /// Returns the next action. Call it until it returns [`Next::Idle`] or the concurrency limit is
     /// reached.
+    ///
+    /// It is idle only if no turn can start. It asks for a [`Next::Load`] only of a waiting record, and not again while
+    /// that load is pending.
     fn next(&mut self, now: Instant) -> Next;
 
     /// Ends an open turn. Unknown ids are ignored.
@@ -149,20 +165,30 @@ pub trait GroupExecutor: Send {
     /// records of a [`Parked`](Hold::Parked) or [`Cascading`](Hold::Cascading) group are returned
     /// in order as [`Next::Divert`], possibly several at a time regardless of the batch size. A
     /// released group continues at its head.
+    ///
+    /// The call may end the group's back-off, unless its head has had a [`Rest::Divert`].
     fn hold(&mut self, scope: &Scope, how: Option<Hold>);
 
     /// Gives up a claim. Returns the number of its turns that are still open.
+    ///
+    /// For a stale claim it returns 0, even while its zombies are open, and leaves a newer claim of the partition alone.
+    /// A drain without open turns is complete at once, so no [`Completed::drained`] follows.
     fn revoke(&mut self, claim: Claim, how: Revoke) -> usize;
 
     /// Returns what is finished, or `None` if nothing has changed since the last
     /// [`committed`](Self::committed) snapshot. A drained claim reports progress until it is
     /// fenced.
+    ///
+    /// The first snapshot is the one given to [`assign`](Self::assign). The result covers that, every terminal record,
+    /// and nothing else beyond the admitted chunks. Its `next` is above all leading terminal records, and is the last
+    /// chunk's `next` once all are terminal. The call changes nothing.
     fn progress(&mut self, claim: Claim) -> Option<Progress>;
 
-    /// Reports that a snapshot from [`progress`](Self::progress) is durable.
+    /// Reports that a snapshot from [`progress`](Self::progress) is durable. Records that became terminal after it was
+    /// taken are still new.
     fn committed(&mut self, claim: Claim, progress: &Progress);
 
-    /// Returns a claim whose read window has grown, or `None` if there is none.
+    /// Returns a live claim whose read window has grown since it was last returned, or `None` if there is none.
     ///
     /// The budget is the *total* that may be delivered since the claim was assigned, including
     /// records that were dropped as already finished. Totals only grow, so applying an old one late
@@ -185,6 +211,9 @@ pub trait GroupExecutor: Send {
     }
 
     /// Describes the group's current state; `None` if it has no records and no open turn.
+    ///
+    /// The head is its first unfinished record. The counts include that record and a running attempt, and `since` is not
+    /// in the future. A group that waits for a zombie is [`Shut`](GroupState::Shut).
     fn explain(&self, scope: &Scope) -> Option<Explain>;
 
     /// Returns the current counts. Must be cheap: it feeds gauges.
@@ -329,7 +358,7 @@ pub enum Next {
     Commit(Claim),
     /// Nothing can run until `until`, or until another call changes the state.
     Idle {
-        /// The earliest deadline, such as the end of a back-off, linger or group interval.
+        /// The earliest deadline, such as the end of a back-off, linger or group interval. It is after `now`.
         until: Option<Instant>,
     },
 }
@@ -374,7 +403,7 @@ pub enum Rest {
     /// They stay at the head of their group, which is [blocked](Hold::Blocked) until it is
     /// released. The turn counts as an attempt.
     Hold,
-    /// The first of them is returned alone as a [`Next::Divert`], with its attempt count, before
+    /// The first of them is returned alone as a [`Next::Divert`], with the next attempt number, before
     /// anything else of its group. The others then run in order. The turn counts as an attempt.
     ///
     /// The divert starts immediately, unless the group is [blocked](Hold::Blocked). The record
@@ -398,10 +427,11 @@ pub enum Revoke {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Completed {
     /// Whether a turn can start now. It must be `true` if the call made a turn available while
-    /// [`next`](GroupExecutor::next) was idle, and may be `true` whenever one is available. A
+    /// [`next`](GroupExecutor::next) was idle, and may be `true` whenever one is available, but not
+    /// otherwise. A group whose next record must be loaded first counts as available. A
     /// [`Next::Commit`] is not a turn, and may follow any call that `progressed`.
     pub runnable: bool,
-    /// Whether the progress changed.
+    /// Whether the progress changed: a record became terminal, even if an earlier one is unfinished.
     pub progressed: bool,
     /// The draining claim whose last open turn this was, if any.
     pub drained: Option<Claim>,
