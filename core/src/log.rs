@@ -81,6 +81,23 @@ use crate::{Error, ErrorKind};
 /// Refuse a durability level that the log cannot reach with
 /// [`Unsupported`](ErrorKind::Unsupported); never substitute a lower one. Give a record without a
 /// timestamp the log's time.
+///
+/// # Wrappers
+/// A wrapper must implement every method, including those with defaults. Put
+/// `#[deny(clippy::missing_trait_methods)]` on its `impl`, because these defaults cause no error:
+///
+/// | Not forwarded | Effect |
+/// |---|---|
+/// | [`pinned`](Self::pinned) | An outbox relay can lose records in a failover of PostgreSQL |
+/// | [`cleanup_policy`](Self::cleanup_policy) | Retention and compaction are neither reported nor refused |
+/// | That, or [`own_store`](Self::own_store) | Retention does not wait for a subscription in another store, and finished letters never expire |
+/// | [`growth`](Self::growth), [`has_barriers`](Self::has_barriers), [`barriers`](Self::barriers), [`resizes`](Self::resizes) | Keys can be reordered when the partition count changes |
+/// | [`readable_partitions`](Self::readable_partitions) | After a log shrinks, its former partitions are not read |
+/// | [`uncommitted`](Self::uncommitted) | Lag and seeks miss the records behind an open transaction |
+/// | [`former_uuid`](Self::former_uuid) | Letters from before a Kafka topic had an id are not recognized |
+/// | [`end`](Self::end), [`append_blocking`](Self::append_blocking), [`appends_without_gaps`](Self::appends_without_gaps) | Only speed |
+///
+/// `pinned` and `uncommitted` return views of the inner log: wrap those too. See also [`as_any`](Self::as_any).
 #[async_trait]
 pub trait Log: Send + Sync {
     /// The properties of the log. Must be cheap.
@@ -95,7 +112,10 @@ pub trait Log: Send + Sync {
     }
 
     /// The backend's own handle, through any wrappers. A subscription over several logs uses it to find the progress
-    /// store of each. A wrapper should forward it; the default is `None`.
+    /// store of each. The default is `None`.
+    ///
+    /// A wrapper should forward it, unless it changes records: [`exactly_once`](crate::ConsumerBuilder::exactly_once)
+    /// writes through this handle, and so bypasses the wrapper. It refuses an output log that has none.
     fn as_any(&self) -> Option<&dyn std::any::Any> {
         None
     }
@@ -123,8 +143,16 @@ pub trait Log: Send + Sync {
     }
 
     /// A view whose appends fail with [`Fenced`](ErrorKind::Fenced) once the log's database has restarted or failed
-    /// over, for a writer whose source may be in that database. Not a public API.
-    #[doc(hidden)]
+    /// over, for a writer whose source may be in that database. `None`, the default, if the log cannot tell.
+    ///
+    /// An outbox relay appends through the view, and then deletes no row whose record a failover has lost. A wrapper
+    /// must return the inner log's view inside a new wrapper, or the relay bypasses it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
+    ///
+    /// # Errors
+    /// If the backend cannot be queried.
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         Ok(None)
     }

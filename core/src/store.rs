@@ -115,6 +115,9 @@ impl Committed {
 /// - `concurrent_claims_get_different_epochs`
 /// - `survives_a_reopen`: where the factory can reopen
 /// - `no_epoch_is_above_the_last_one`
+///
+/// Implement [`read`](Self::read) too. A wrapper must forward it, [`list_of`](Self::list_of) and
+/// [`is_durable`](Self::is_durable).
 #[async_trait]
 pub trait OffsetStore: Send + Sync {
     /// Takes ownership of a partition. Durably raises the epoch above the stored one and to at
@@ -147,6 +150,13 @@ pub trait OffsetStore: Send + Sync {
 
     /// Returns the stored progress without claiming it, or `None` if the key has none. It may be out of date while
     /// a member owns the partition.
+    ///
+    /// # For implementors
+    /// Without this method:
+    /// - A consumer stops at a barrier of a resized log, and [`SubscriptionOffsets`](crate::SubscriptionOffsets) fails.
+    /// - Finished letters do not expire, and a claim reads the letters instead of a summary.
+    /// - Under `until_end`, a member of a [`LeaseMembership`](crate::LeaseMembership) does not wait for the others.
+    /// - `explain_group` cannot find the unfinished records in another member's partition.
     ///
     /// # Cancel safety
     /// Cancel safe: it has no side effects.

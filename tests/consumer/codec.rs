@@ -387,6 +387,43 @@ fn a_newer_version_can_wait_for_its_reader_and_delays_only_its_key() {
 }
 
 #[test]
+fn a_custom_codec_decides_whether_a_newer_version_waits() {
+    struct Lengths {
+        waits: bool,
+    }
+
+    impl Codec for Lengths {
+        type Value = usize;
+
+        fn schema_version(&self) -> u32 {
+            1
+        }
+        fn encode(&self, length: &usize) -> Result<Option<Bytes>, BoxError> {
+            Ok(Some(vec![0; *length].into()))
+        }
+        fn decode(&self, payload: Option<&Bytes>, _: u32) -> Result<usize, BoxError> {
+            Ok(payload.map_or(0, Bytes::len))
+        }
+        fn waits_for_newer(&self) -> bool {
+            self.waits
+        }
+    }
+
+    let world = Virtual::new();
+    let log = filled(&world, [Record::new("a", "").with_header(SCHEMA_HEADER, "2")]);
+    let run = builder(&world, &log, &MemoryStore::new()).run(async |turn: Turn| {
+        for waits in [false, true] {
+            assert_eq!(
+                turn.decode(&Arc::new(Lengths { waits })).unwrap_err().is_postponed(),
+                waits
+            );
+        }
+        Ok::<_, BoxError>(())
+    });
+    assert_eq!(world.block_on(run).unwrap().records_done, 1);
+}
+
+#[test]
 fn a_codec_that_waits_for_newer_versions_still_fails_on_garbage() {
     let world = Virtual::new();
     let log = filled(&world, [garbage("a")]);

@@ -74,7 +74,7 @@ const NEWER_READER_WAIT: Duration = Duration::from_secs(30);
 /// - The codec's own version is decoded directly.
 /// - An older version is passed to [`decode`](Self::decode), which upgrades or rejects it.
 /// - A newer version is rejected before `decode` is called. Deploy readers before writers, or
-///   let such records wait with `Json::wait_for_newer`.
+///   let such records wait with `Json::wait_for_newer` or [`waits_for_newer`](Self::waits_for_newer).
 ///
 /// # Absent payloads
 /// For a tombstone, `decode` receives `None` and decides whether that is a valid value. `encode`
@@ -103,8 +103,10 @@ pub trait Codec: Send + Sync {
     /// If the payload is invalid. The error is not retried.
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<Self::Value, BoxError>;
 
-    /// Whether a turn whose record has a newer version is postponed. Not a public API.
-    #[doc(hidden)]
+    /// Whether a turn whose record has a newer version is [postponed](Failure::postpone) until a reader knows that version.
+    /// By default it fails as [`Corrupt`](crate::Class::Corrupt). A codec that wraps another must forward this.
+    ///
+    /// The turn spends no attempt, and only the later records of its key wait. There is no time limit.
     fn waits_for_newer(&self) -> bool {
         false
     }

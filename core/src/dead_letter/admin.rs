@@ -126,8 +126,8 @@ pub struct GroupLetters {
     pub head: Letter,
     /// Whether a redrive was requested and has not completed yet.
     pub ordered: bool,
-    /// Its tenant, if it has one that is known. For the CLI and the admin page; not a public API.
-    #[doc(hidden)]
+    /// Its [tenant](crate::ConsumerBuilder::tenant), as [`Letters::of_tenant`] selects it. `None` if it has none, or if
+    /// the log does not record it.
     pub tenant: Option<GroupKey>,
     /// The offset of its last letter in the dead-letter log.
     last: Offset,

@@ -139,6 +139,9 @@ impl fmt::Debug for Subscription {
 /// # For implementors
 /// The synchronous methods may be called from any thread and must not block. Ignore calls for a
 /// claim that is older than the partition's latest.
+///
+/// A wrapper must also forward the methods with defaults, here and in [`Inlet`]. Otherwise a fenced commit stops the
+/// consumer, `until_end` does not wait for other members, and health misses unread partitions.
 #[async_trait]
 pub trait Seat: Send + Sync {
     /// Starts reading a newly claimed partition at `from`. After a [live seek](crate::LiveSeek), the partition is

@@ -45,7 +45,7 @@ pub trait Runtime: Send + Sync {
     ///
     /// Keep the default, 0, except in a simulation of several processes. There, give each
     /// process a new number, also after a simulated crash: dropping a consumer is no crash for the next one with its
-    /// number.
+    /// number. A wrapper must forward it.
     fn process(&self) -> u64 {
         0
     }

@@ -12,7 +12,9 @@ use procession_sql::{Inbox, Outbox};
 use sqlx::PgPool;
 use tokio::sync::watch;
 
-use crate::support::{Proxy, Server, commit, eventually, execute, number, payloads};
+use crate::support::{
+    Proxy, Server, Tagging, commit, eventually, execute, number, payloads, read_all,
+};
 
 #[derive(Clone, Copy)]
 enum Successor {
@@ -96,6 +98,10 @@ impl Failover {
 
 async fn open(pool: &PgPool, name: &str) -> PostgresLog {
     PostgresLog::open(pool, name).partitions(1).lease(Duration::from_secs(8)).await.unwrap()
+}
+
+async fn is_tagged(log: &PostgresLog) -> bool {
+    read_all(log).await.iter().all(|(_, it)| it.headers().get("tag").is_some())
 }
 
 fn lost() -> Option<Record> {
@@ -189,6 +195,16 @@ async fn no_record_of_a_lost_history_is_parked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn a_relay_deletes_no_row_whose_record_a_failover_has_lost() {
+    relay_loses_nothing(|log| log, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_relay_keeps_its_fence_through_a_wrapper_that_forwards_pinned() {
+    relay_loses_nothing(Tagging, true).await;
+}
+
+async fn relay_loses_nothing<L: Log + 'static>(wrap: fn(PostgresLog) -> L, tags: bool) {
     let it = Failover::start().await;
     let (target, outbox) = (open(&it.pool, "published").await, Outbox::new("orders"));
     let mut transaction = it.pool.begin().await.unwrap();
@@ -200,7 +216,7 @@ async fn a_relay_deletes_no_row_whose_record_a_failover_has_lost() {
     // The relay publishes on the old primary, and its delete waits there.
     let mut rows = it.pool.begin().await.unwrap();
     sqlx::raw_sql("SELECT FROM procession_outbox FOR UPDATE").execute(&mut *rows).await.unwrap();
-    tokio::spawn(outbox.relay(it.pool.clone(), target.clone()).run());
+    tokio::spawn(outbox.relay(it.pool.clone(), wrap(target.clone())).run());
     let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
     eventually("the delete waits", async || number(&it.pool, waiting).await > 0).await;
     it.proxy.point_at(&url);
@@ -208,6 +224,7 @@ async fn a_relay_deletes_no_row_whose_record_a_failover_has_lost() {
     let left = "SELECT count(*) FROM procession_outbox";
     eventually("the outbox is empty", async || number(&new, left).await == 0).await;
     assert_eq!(payloads(&target).await, ["0", "1", "2"]);
+    assert_eq!(is_tagged(&target).await, tags);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -118,11 +118,12 @@ impl Handle {
         self.replace_limits(Some(&tenant.into()), limits)
     }
 
-    /// For the admin server. `None` if this member has no records of the tenant, and no pause or limits for it.
+    /// Describes one tenant on this member, whether or not [`status`](Self::status) lists it. It does no I/O.
+    ///
+    /// Returns `None` if this member has no records of the tenant, and no pause or limits for it.
     ///
     /// # Errors
     /// As [`pause_tenant`](Self::pause_tenant).
-    #[doc(hidden)]
     pub fn tenant_status(
         &self,
         tenant: impl Into<GroupKey>,

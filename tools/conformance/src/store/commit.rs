@@ -38,7 +38,13 @@ pub async fn a_read_returns_what_was_committed_and_claims_nothing(factory: &dyn 
     let (key, other) = (key("s", 1, 0), key("s", 1, 1));
     let read = |key| soon(store.read(key), "a read did not complete");
     match read(&key).await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => return,
+        Err(error) if error.kind() == ErrorKind::Unsupported => {
+            let check = "a_read_returns_what_was_committed_and_claims_nothing";
+            return declared(
+                check,
+                "no `read`, which resizes, seeks and the expiry of letters need",
+            );
+        }
         new => assert_eq!(expect(new, "read"), None, "a new key has no progress"),
     }
     assert_eq!(try_claim(&*store, &key, 1, None).await, None, "a read stores nothing");

@@ -5,6 +5,7 @@ mod proxy;
 mod records;
 mod released;
 mod server;
+mod wrapper;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ pub(crate) use self::proxy::Proxy;
 pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all, send_numbered};
 pub(crate) use self::released::{create_released, prepare_log};
 pub(crate) use self::server::Server;
+pub(crate) use self::wrapper::Tagging;
 
 /// For tests that do not run on tokio, such as the conformance suites.
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
