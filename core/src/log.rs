@@ -98,6 +98,9 @@ use crate::{Error, ErrorKind};
 /// | [`end`](Self::end), [`append_blocking`](Self::append_blocking), [`appends_without_gaps`](Self::appends_without_gaps) | Only speed |
 ///
 /// `pinned` and `uncommitted` return views of the inner log: wrap those too. See also [`as_any`](Self::as_any).
+///
+/// Call the inner `append` inside your own. If another task makes that call, a consumer's outputs and dead letters are
+/// not fenced against a failover of PostgreSQL.
 #[async_trait]
 pub trait Log: Send + Sync {
     /// The properties of the log. Must be cheap.

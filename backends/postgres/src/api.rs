@@ -16,6 +16,7 @@ use sqlx::PgConnection;
 
 use crate::controls::PostgresControls;
 use crate::db::Db;
+use crate::fenced::Fenced;
 use crate::history::{Claims, Fence};
 use crate::holds::{self, Holds};
 use crate::log::{Shared, Writer, stage};
@@ -283,12 +284,7 @@ struct ConsumerHistory {
 #[async_trait]
 impl ClaimHistory for ConsumerHistory {
     fn fence_log(&self, log: Arc<dyn Log>) -> Arc<dyn Log> {
-        match PostgresLog::of(&*log) {
-            Some(target) if target.handle.home == self.home => {
-                Arc::new(target.with_fence(Fence::Claims(Arc::clone(&self.claims))))
-            }
-            _ => log,
-        }
+        Arc::new(Fenced::new(log, self.home.clone(), Arc::clone(&self.claims)))
     }
 
     async fn tie_to_server(&self, key: &Key, started_us: i64) -> Result<Option<i64>, Error> {

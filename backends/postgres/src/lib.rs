@@ -5,6 +5,7 @@
 mod api;
 mod controls;
 mod db;
+mod fenced;
 mod history;
 mod holds;
 mod log;

@@ -12,6 +12,7 @@ use procession_core::{
 
 use crate::api::PostgresLog;
 use crate::db::Statement;
+use crate::fenced::fence_of_caller;
 use crate::history::{Fence, History};
 use crate::log::read;
 
@@ -38,7 +39,8 @@ impl Log for PostgresLog {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.handle.writer.append(batch, self.fence.as_ref())
+        let of_caller = fence_of_caller(&self.handle.home);
+        self.handle.writer.append(batch, of_caller.as_ref().or(self.fence.as_ref()))
     }
 
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {

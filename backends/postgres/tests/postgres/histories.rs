@@ -9,6 +9,7 @@ use std::time::Duration;
 use procession_core::{BoxFuture, Failure, Log, Output, Policy, Position, Record, Turn};
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
+use procession_testkit::hooked::Hooked;
 use sqlx::PgPool;
 use tokio::sync::watch;
 
@@ -141,10 +142,14 @@ async fn an_inbox_stays_in_order_if_only_the_start_time_shows_the_failover() {
     inbox_applies_in_order(Successor::Copy, None, true).await;
 }
 
-async fn outputs_stay_in_order(successor: Successor) {
+async fn outputs_stay_in_order<L: Log + 'static>(
+    successor: Successor,
+    wrap: fn(PostgresLog) -> L,
+    tags: bool,
+) {
     let it = Failover::start().await;
     let (copies, gate) = (open(&it.pool, "copies").await, it.gate());
-    let output = Output::new(copies.clone());
+    let output = Output::new(wrap(copies.clone()));
     let builder = it.log.subscribe("billing").output(&output);
     tokio::spawn(builder.run(move |turn| {
         let (n, output) = (gate(&turn), output.clone());
@@ -152,18 +157,31 @@ async fn outputs_stay_in_order(successor: Successor) {
     }));
     it.run(successor, lost(), "procession_log_append").await;
     assert_eq!(payloads(&copies).await, ["0", "1", "2", "3", "4", "5"]);
+    assert_eq!(is_tagged(&copies).await, tags);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn no_output_of_a_lost_history_is_stored_after_a_promotion() {
-    outputs_stay_in_order(Successor::Promoted).await;
+    outputs_stay_in_order(Successor::Promoted, |log| log, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn no_output_of_a_lost_history_is_stored_in_a_restored_copy() {
-    outputs_stay_in_order(Successor::Copy).await;
+    outputs_stay_in_order(Successor::Copy, |log| log, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn fenced_outputs_pass_through_the_wrapper_of_their_log() {
+    outputs_stay_in_order(Successor::Promoted, Tagging, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn outputs_are_fenced_through_a_wrapper_that_has_only_the_required_methods() {
+    outputs_stay_in_order(Successor::Promoted, Hooked::new, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
