@@ -171,6 +171,8 @@ impl ConsumerBuilder {
     /// the subscription `NAME (custom store)`. Remove that one when you retire the subscription.
     ///
     /// Progress has no checksum between a seek and the next commit, or if it comes from an earlier version.
+    ///
+    /// On PostgreSQL, a failover ends only the claims in the log's own store. With another one, use synchronous replication.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
         self.options.replaced_store.get_or_insert_with(|| Arc::clone(&replaced));

@@ -360,7 +360,9 @@ impl<'a> ClaimLoad<'a> {
     async fn check_without_checkpoint(&self, index: &PartitionIndex) -> Result<(), Error> {
         let Io { engine, loader, claim: Claim { partition, .. }, key } = self.io;
         if !self.request.reconciler.expects_letters() {
-            let held = index.groups().filter(|(_, entry)| entry.kind().holds());
+            let held = index
+                .groups()
+                .filter(|(group, it)| it.kind().holds() && !index.is_dropped(it.last, group));
             let passed: Vec<_> =
                 held.map(|(_, entry)| entry.source).filter(|at| *at < self.progress.next).collect();
             if let Some(&first) = passed.iter().min() {

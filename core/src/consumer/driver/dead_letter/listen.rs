@@ -136,7 +136,7 @@ impl Listener<'_> {
             for chunk in &chunks {
                 self.check_last_read(chunk).await?;
                 self.engine.update(|state, effects| {
-                    state.apply_control_records(self.number, chunk, effects)
+                    state.apply_control_records(self.number, chunk, effects);
                 });
                 self.spans.insert(chunk.partition, spans[&chunk.partition].clone());
                 let before = self.last_read.get(&chunk.partition).map(|(last, _)| last.offset);
