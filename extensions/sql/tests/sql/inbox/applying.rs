@@ -180,7 +180,7 @@ crate::on_each_database! {
             let mut deliveries = inbox.build(log.subscribe("test").until_end()).await.unwrap().stream();
             while let Some(delivery) = deliveries.try_next().await.unwrap() {
                 delivery.run(|tx, turn| Box::pin(async move {
-                    insert(tx, turn).await?;
+                    insert(tx, turn.clone()).await?;
                     assert!(turn.attempt() > 1, "a bug in the handler");
                     Ok(())
                 })).await;
