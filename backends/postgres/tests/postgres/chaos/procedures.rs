@@ -9,7 +9,7 @@ use sqlx::PgPool;
 
 use super::run::{Run, SEND, SENT};
 use super::workers::TABLES;
-use crate::support::{Proxy, Server, eventually, execute, guide, number};
+use crate::support::{Proxy, Server, eventually, execute, guide, number, payloads, send_numbered};
 
 const TABLES_OF_PROCESSION: &str = "pg_class WHERE relkind = 'r' AND relname ~ '^procession'";
 
@@ -59,7 +59,7 @@ async fn a_busy_log_runs_no_ddl_and_takes_no_exclusive_lock() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn dumps_of_the_primary_and_of_a_standby_finish_and_restore_over_the_database() {
-    let (server, [back_up, restore]) = (Server::start(), guide("Back up and restore"));
+    let (server, [back_up, restore, _]) = (Server::start(), guide("Restore PostgreSQL"));
     let mut run = Run::start(&server.url).await;
     execute(&run.pool, "ALTER SYSTEM SET hot_standby_feedback = on").await;
     let standby = server.replicate();
@@ -126,9 +126,9 @@ async fn a_move_by_logical_replication_keeps_staged_records_and_progress() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn running_processes_continue_after_a_synchronous_failover() {
-    let (server, [synchronise, promote]) = (Server::start(), guide("Failover and restore"));
+    let (server, [synchronise, promote]) = (Server::start(), guide("Fail over PostgreSQL"));
     let (proxy, standby) = (Proxy::start(&server.url).await, server.replicate());
-    server.run(&synchronise);
+    server.run(&format!("STANDBY={standby}\n{synchronise}"));
     let mut run = Run::start(&proxy.url).await;
     run.advance(100).await;
     let acknowledged = number(&run.pool, SENT).await;
@@ -140,8 +140,45 @@ async fn running_processes_continue_after_a_synchronous_failover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
+async fn a_logical_subscriber_does_not_confirm_sends_for_the_standby() {
+    let [synchronise, promote] = guide("Fail over PostgreSQL");
+    let (server, subscriber) = (Server::start(), Server::start());
+    server.run("psql $DATABASE -c 'ALTER SYSTEM SET wal_level = logical'");
+    server.restart();
+    let pool = PgPool::connect(&server.url).await.unwrap();
+    PostgresLog::open(&pool, "orders").await.unwrap();
+    execute(&pool, "CREATE PUBLICATION analytics").await;
+    subscriber.run(&format!(
+        r#"psql $DATABASE -c "CREATE SUBSCRIPTION analytics CONNECTION '{}' PUBLICATION analytics""#,
+        server.url
+    ));
+    let standby = server.replicate();
+    server.run(&format!("STANDBY={standby}\n{synchronise}"));
+    let synchronous = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
+    eventually("it is synchronous", async || number(&pool, synchronous).await == 1).await;
+    // The checkpointer tells other sessions to wait, once it has read the setting.
+    execute(&pool, "CHECKPOINT").await;
+    server.run("pg_ctl -D replica -m fast stop");
+
+    let sender = pool.clone();
+    let send = tokio::spawn(async move { execute(&sender, &send_numbered(0..100)).await });
+    let waits = "SELECT count(*) FROM pg_stat_activity, pg_stat_replication r
+        WHERE wait_event = 'SyncRep' AND query ~ 'procession_send'
+            AND r.application_name = 'analytics' AND flush_lsn >= pg_current_wal_flush_lsn() AND sync_state = 'async'";
+    let is_decided = async || send.is_finished() || number(&pool, waits).await == 1;
+    eventually("the subscriber has confirmed the commit", is_decided).await;
+    assert!(!send.is_finished(), "the send was acknowledged without the standby");
+    server.run("pg_ctl -D replica -l replica.log restart");
+    send.await.unwrap();
+    server.run(&format!("pg_ctl -D data -m immediate stop; STANDBY={standby}; {promote}"));
+    let log = PostgresLog::connect(&format!("{standby}?log=orders")).await.unwrap();
+    assert_eq!(payloads(&log).await.len(), 100);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
 async fn an_asynchronous_failover_applies_exactly_the_records_that_survive_it() {
-    let [_, promote] = guide("Failover and restore");
+    let [_, promote] = guide("Fail over PostgreSQL");
     let failovers = std::env::var("PROCESSION_FAILOVERS").map_or(1, |it| it.parse().unwrap());
     for _ in 0..failovers {
         let server = Server::start();

@@ -1,8 +1,9 @@
 //! The commands of the PostgreSQL guides.
 
-const GUIDES: [&str; 2] = [
+const GUIDES: [&str; 3] = [
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres.md"),
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgres-operations.md"),
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/recovery.md"),
 ];
 
 /// All code blocks between a heading and the next.
