@@ -40,7 +40,8 @@ pub fn migrations() -> Vec<Migration> {
         "0006_idle",
         "0007_holds",
         "0008_controls",
-        "0009_letters"
+        "0009_letters",
+        "0010_restores"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

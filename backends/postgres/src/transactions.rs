@@ -11,7 +11,10 @@ use crate::log::{Shared, bind_records};
 use crate::store::{bind_commits, results};
 
 const COMMIT: &str = "SELECT * FROM procession_log_commit_with(
-    $1::TEXT[]::UUID[], $2, $3, $4, $5, $6, $7::TEXT[]::UUID[], $8, $9, $10, $11, $12, $13, $14, $15)
+    $1::TEXT[]::UUID[], $2, $3, $4, $5, $6, $7::TEXT[]::UUID[],
+    ARRAY(SELECT procession_log_routing(log, routing, partitions)
+        FROM unnest($20, $8, $21) WITH ORDINALITY t (log, routing, partitions, n) ORDER BY n),
+    $9, $10, $11, $12, $13, $14, $15)
     WHERE procession_log_expect($16, $17, $18, $19)";
 
 pub(crate) struct Transactions {
@@ -42,7 +45,10 @@ impl Transactions {
             .bind(records.clone().map(|it| it.log as i32 + 1).collect::<Vec<_>>())
             .bind(records.clone().map(place).collect::<Vec<_>>());
         let statement = bind_records(statement, records.map(|it| &it.record));
-        self.claims.expected_of_commit().bind(statement)
+        let statement = self.claims.expected_of_commit().bind(statement);
+        statement
+            .bind(self.logs.iter().map(|log| log.id).collect::<Vec<_>>())
+            .bind(layouts.iter().map(|(info, _)| info.partitions.get() as i32).collect::<Vec<_>>())
     }
 
     /// Learns of a resize, and copies the staged records that the outputs must follow. Returns why to commit again.

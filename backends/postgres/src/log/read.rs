@@ -79,7 +79,12 @@ async fn fetch(shared: &Shared, wants: &[Want], max: Budget) -> Result<Vec<Chunk
         if let Some(kind) = problem {
             // A log does not know its index in a subscription, so it reports index 0.
             let partition = PartitionId::new(LogId::new(0), want.partition);
-            let error = Error::new(kind, shared.operation("read"));
+            let mut error = Error::new(kind, shared.operation("read"));
+            if kind == ErrorKind::NotFound {
+                error = error.with_hint(
+                    "the log has no such partition; if a restore or a failover has undone a resize, restart the consumer",
+                );
+            }
             return Err(error.in_partition(partition).at_offset(want.from));
         }
         let next = Offset::new(column::<i64>(last, 0)? as u64);

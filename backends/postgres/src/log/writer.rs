@@ -212,7 +212,8 @@ impl Task {
         for (partition, record) in records {
             partitions.push(info.reroute(*partition, record, readable).get() as i32);
         }
-        let sql = "SELECT procession_log_append($1, $2::TEXT::UUID, $3, $4, $5, $6, $7, $8, $9)
+        let sql = "SELECT procession_log_append(
+                $1, $2::TEXT::UUID, $3, procession_log_routing($1, $4, $15), $5, $6, $7, $8, $9)
             WHERE NOT $10 OR procession_log_expect($11, $12, $13, $14)";
         let statement = Statement::new(sql)
             .bind(self.shared.id)
@@ -223,7 +224,8 @@ impl Task {
         let statement = columns::bind(statement, records.iter().map(|(_, record)| record));
         let expected = condition.map(|it| it.expected.clone());
         let statement = statement.bind(expected.is_some());
-        (partitions, expected.unwrap_or_default().bind(statement))
+        let statement = expected.unwrap_or_default().bind(statement);
+        (partitions, statement.bind(info.partitions.get() as i32))
     }
 }
 

@@ -15,6 +15,7 @@ mod interruptions;
 mod members;
 mod migrating;
 mod outputs;
+mod restores;
 mod retention;
 mod schema;
 mod sending;
