@@ -14,7 +14,7 @@ use crate::consumer::state::Unread;
 use crate::dead_letter::{ControlRecord, Spans, end_of, for_each, read_next};
 use crate::log::{Chunk, Log, Position, Version};
 use crate::signal::Seen;
-use crate::types::{Fingerprint, Partition};
+use crate::types::{Fingerprint, Offset, Partition};
 use crate::{Error, ErrorKind};
 
 /// After this many reads in a row that have not caught up with the writers, redrives stop waiting for the listener.
@@ -169,9 +169,23 @@ impl Listener<'_> {
         }
         match found {
             Some(found) if found == last => Ok(()),
-            // Such a backend leaves a gap after a failover, and ends the claims, which load the log again.
-            None if self.engine.options().history.is_some() => Ok(()),
+            None if self.engine.options().history.is_some() => {
+                self.check_gap(partition, last.offset)
+            }
             _ => Err(truncated(self.engine, self.log, partition)),
         }
+    }
+
+    /// A database leaves a gap after a failover. If it also has the progress, it ends the claims that have read the
+    /// `lost` record, and the next ones load the log again. Until then, this fails with a transient error.
+    fn check_gap(&self, partition: Partition, lost: Offset) -> Result<(), Error> {
+        let claimed =
+            self.engine.locked(|it| it.dead_letters().oldest_claim(self.number, partition));
+        if claimed.is_none_or(|at| lost < at) {
+            return Ok(());
+        }
+        Err(self.engine.config.error(ErrorKind::Unavailable).with_hint(
+            "the log has lost its newest records in a failover or a restore; if this repeats, restart the consumer",
+        ))
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn report_loss(
 
 /// The log has lost records under a running member, whose index may therefore name letters that are gone.
 pub(super) fn truncated(engine: &Engine, log: &dyn Log, partition: Partition) -> Error {
-    engine.config.error(ErrorKind::Trimmed).with_hint(format!(
+    engine.config.error(ErrorKind::Mismatch).with_hint(format!(
         "partition {partition} of dead-letter log \"{}\" has lost its newest records, as after an unclean leader \
          election or a restore; start the consumer again, which checks whether parked records are missing",
         log.info().name

@@ -12,7 +12,9 @@ use crate::consumer::state::running::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
-use crate::types::{Checkpoint, Claim, Continuation, LogId, Offset, PartitionId, Progress};
+use crate::types::{
+    Checkpoint, Claim, Continuation, LogId, Offset, Partition, PartitionId, Progress,
+};
 
 /// The minimum time between two log events about retries on one dead-letter log.
 const LOG_RETRY_EVERY: Duration = Duration::from_secs(60);
@@ -113,6 +115,13 @@ impl DeadLetterState {
         if let Some(owned) = self.indexes.get_mut(&id) {
             owned.has_lost_letters |= owned.index.bounds().1 >= Some(at);
         }
+    }
+
+    /// The offset of this member's oldest claim in a partition of a dead-letter log.
+    pub(crate) fn oldest_claim(&self, log: usize, partition: Partition) -> Option<Offset> {
+        let here =
+            self.indexes.iter().filter(|(id, it)| (log_of(**id), it.partition) == (log, partition));
+        here.map(|(_, owned)| owned.index.claimed_at()).min()
     }
 
     /// Whether a log may have letters that the indexes lack.
