@@ -13,6 +13,7 @@ import org.apache.kafka.common.serialization.StringDeserializer;
  * <pre>
  * create PARTITIONS TOPIC...    topics with one replica
  * place NODE,NODE TOPIC...      topics with one partition, on these nodes
+ * delete TOPIC
  * elect TOPIC...                unclean leader elections in partition 0
  * commit GROUP TOPIC OFFSET...  the offsets of the first partitions
  * consume GROUP TOPIC           prints the payloads up to the end, and commits
@@ -31,6 +32,7 @@ class KafkaTool {
                     var nodes = Arrays.stream(args[2].split(",")).map(Integer::valueOf).toList();
                     admin.createTopics(rest.stream().map(it -> new NewTopic(it, Map.of(0, nodes))).toList()).all().get();
                 }
+                case "delete" -> admin.deleteTopics(List.of(args[2])).all().get();
                 case "elect" -> {
                     for (var topic : List.of(args).subList(2, args.length)) elect(admin, topic);
                 }

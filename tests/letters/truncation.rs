@@ -103,7 +103,7 @@ fn lost_letters_stop_the_consumer_whatever_takes_their_offsets_and_a_seek_replay
         shop.world
             .block_on(shop.log.offsets("test").seek(SeekTo::Offset(Offset::ZERO)).execute())
             .unwrap();
-        shop.run(policy()).expect(&case);
+        shop.run_with(shop.builder(policy()).abandon_letters()).expect(&case);
         let all: Vec<_> = (0..4 + own).map(|n| n.to_string()).collect();
         assert_eq!(shop.done_of("a"), all, "{case}");
     }

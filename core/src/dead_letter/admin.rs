@@ -114,6 +114,9 @@ struct Indexes {
 pub struct GroupLetters {
     /// The subscription, log and partition that the records came from.
     pub origin: Arc<Key>,
+    /// The name of that log, such as its path or topic. `None` for a log in memory, and until a consumer of version 0.1.4
+    /// or later has claimed it.
+    pub source_name: Option<Arc<str>>,
     /// The group's key; `None` for records without a key.
     pub group: Option<GroupKey>,
     /// How its newer records are treated.
@@ -244,6 +247,7 @@ impl Letters {
                         tenant: None,
                         last: state.last,
                         replaced: None,
+                        source_name: None,
                         head: with_updates(index, at, letter),
                     };
                     (entry, None)
@@ -256,7 +260,10 @@ impl Letters {
         }
         groups.sort_by(|(a, _), (b, _)| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
         let replaced = sources.replaced();
-        groups.iter_mut().for_each(|(entry, _)| entry.replaced = replaced.get(&entry.origin));
+        for (entry, _) in &mut groups {
+            entry.replaced = replaced.get(&entry.origin);
+            entry.source_name = sources.name(&entry.origin);
+        }
         functions.settle();
         self.select_tenant(groups, &functions)
     }

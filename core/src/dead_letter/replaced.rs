@@ -50,7 +50,7 @@ pub(crate) struct ReplacedLetters {
 pub(super) struct Sources(HashMap<(Arc<str>, LogUuid), Source>);
 
 struct Source {
-    name: Option<String>,
+    name: Option<Arc<str>>,
     first_claim: Timestamp,
     last_write: Timestamp,
     /// Whether a claim was written to this dead-letter log, and whether one was written to another.
@@ -71,7 +71,7 @@ impl Sources {
         source.first_claim = source.first_claim.min(claimed.log_time);
         source.last_write = source.last_write.max(claimed.log_time);
         if let Some(name) = text_of(claimed, SOURCE_HEADER) {
-            source.name = Some(name.to_owned());
+            source.name = Some(name.into());
         }
         match text_of(claimed, WRITTEN_TO_HEADER).and_then(log_of) {
             Some(log) if log == letters.info().uuid || Some(log) == letters.former_uuid() => {
@@ -87,6 +87,10 @@ impl Sources {
         if let Some(source) = self.0.get_mut(&id_of(origin)) {
             source.last_write = source.last_write.max(at);
         }
+    }
+
+    pub(super) fn name(&self, origin: &Key) -> Option<Arc<str>> {
+        self.0.get(&id_of(origin))?.name.clone()
     }
 
     pub(super) fn replaced(&self) -> ReplacedSources {

@@ -485,8 +485,8 @@ pub enum Warning {
         /// The number of restored dead letters.
         records: u64,
     },
-    /// Another client or tool has committed an offset beyond parked records. If it has run newer records of their keys,
-    /// a redrive runs the parked ones out of order.
+    /// Another client or tool has committed an offset beyond parked records, or their log was restored by itself. If
+    /// newer records of their keys have run, a redrive runs the parked ones out of order.
     ///
     /// Remedy: Seek the partition to `first`, which runs them in order with their successors. Or discard them.
     #[non_exhaustive]

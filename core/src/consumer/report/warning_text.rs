@@ -253,8 +253,8 @@ impl fmt::Display for Warning {
             Self::ParkedKeysPassed { partition, log, keys, first } => write!(
                 f,
                 "partition {partition}: another client has committed an offset while {keys} keys were parked in log \
-                 \"{log}\"; if it ran their newer records, a redrive breaks their order; seek the partition to offset \
-                 {first} to run them in order, or discard them"
+                 \"{log}\", or that log was restored; if their newer records have run, a redrive breaks their order; \
+                 seek the partition to offset {first} to run them in order, or discard them"
             ),
             Self::SourceReplaced { partition, log, records } => write!(
                 f,

@@ -133,9 +133,8 @@ async fn load_index(
         if load.end_crashing_redrives(&loaded.index).await? {
             continue;
         }
-        if load.request.reconciler.partition().is_none() {
-            load.check_without_checkpoint(&loaded.index).await?;
-        }
+        load.report_passed(&loaded.index);
+        load.check_replaced().await?;
         load.finish(&mut loaded, resolution).await?;
         return Ok(loaded);
     }
@@ -356,21 +355,27 @@ impl<'a> ClaimLoad<'a> {
         Ok(has_failed)
     }
 
-    /// The progress is new, or comes from another client. Reports the letters that it may have passed.
-    async fn check_without_checkpoint(&self, index: &PartitionIndex) -> Result<(), Error> {
-        let Io { engine, loader, claim: Claim { partition, .. }, key } = self.io;
-        if !self.request.reconciler.expects_letters() {
-            let held = index
-                .groups()
-                .filter(|(group, it)| it.kind().holds() && !index.is_dropped(it.last, group));
-            let passed: Vec<_> =
-                held.map(|(_, entry)| entry.source).filter(|at| *at < self.progress.next).collect();
-            if let Some(&first) = passed.iter().min() {
-                let (log, keys) = (self.io.log_name(), passed.len() as u64);
-                engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
-            }
+    /// Reports held groups that the progress has passed without knowing of them.
+    fn report_passed(&self, index: &PartitionIndex) {
+        if self.request.reconciler.expects_letters() || self.has_inherited {
+            return;
         }
-        if !is_replaceable(&*self.source) {
+        let held = index
+            .groups()
+            .filter(|(group, it)| it.kind().holds() && !index.is_dropped(it.last, group));
+        let passed: Vec<_> =
+            held.map(|(_, entry)| entry.source).filter(|at| *at < self.progress.next).collect();
+        if let Some(&first) = passed.iter().min() {
+            let (partition, log, keys) =
+                (self.io.claim.partition, self.io.log_name(), passed.len() as u64);
+            self.io.engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
+        }
+    }
+
+    /// If the progress has no checkpoint for this log, looks for the letters of a source that this one has replaced.
+    async fn check_replaced(&self) -> Result<(), Error> {
+        let Io { engine, loader, claim: Claim { partition, .. }, key } = self.io;
+        if self.request.reconciler.partition().is_some() || !is_replaceable(&*self.source) {
             return Ok(());
         }
         let count = self.source.info().partitions;
@@ -559,7 +564,8 @@ fn report_displaced(engine: &Engine, log: &str, count: usize) -> Result<(), Erro
     );
     if !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Mismatch).with_hint(format!(
-            "{cause}; save them with `Letters::show_all`, then run once with `abandon_letters()` to discard them"
+            "{cause}; save them with `Letters::show_all` or `procession parked show`, then run once with \
+             `abandon_letters()` to discard them"
         )));
     }
     tracing::warn!(subscription = &*engine.config.subscription, "{cause}; discarding them");

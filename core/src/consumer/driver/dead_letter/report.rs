@@ -41,8 +41,8 @@ pub(super) fn report_loss(
     if loss == Loss::HeldRecords && !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Trimmed).in_partition(partition).with_hint(format!(
             "parked records are missing from log \"{log}\", and newer records of their keys would overtake \
-             them; seek to an earlier offset (`procession seek`) to replay them, or run once with \
-             `abandon_letters()` to accept the loss"
+             them; seek to an earlier offset (`procession seek`) to replay them, and then run once with \
+             `abandon_letters()`; without the seek, that accepts the loss"
         )));
     }
     engine.warn(&Warning::DeadLettersLost { partition, log });

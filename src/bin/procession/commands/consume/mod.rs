@@ -85,7 +85,8 @@ async fn consume(
             (Some(_), Some(_)) => "",
         };
         builder = builder.on_warning(move |warning| {
-            if halt.get().is_none() {
+            // The handler is the CLI's own, so its user has no remedy for that warning.
+            if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
                 let advice =
                     if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
                 note(&format!("{warning}{advice}"));

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::args::{Kind, LetterLog, Selection};
 use super::open;
+use super::sources::redrivable;
 use crate::error::CliError;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
 
@@ -43,7 +44,7 @@ pub(super) async fn redrive(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(&letters, open::select(&letters, kind, selection).await?).await?;
+    let (list, left) = redrivable(at, open::select(&letters, kind, selection).await?).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
     Ok(Change::of(
@@ -60,7 +61,7 @@ pub(super) async fn redrive_newest(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(&letters, open::select(&letters, kind, selection).await?).await?;
+    let (list, left) = redrivable(at, open::select(&letters, kind, selection).await?).await?;
     let first = &list[0];
     // Another subscription may need every record.
     if list.iter().any(|it| it.origin.subscription != first.origin.subscription) {
@@ -84,21 +85,6 @@ pub(super) async fn redrive_newest(
         groups(&list)
     );
     Ok(Change::of(&list, message))
-}
-
-/// Leaves out the groups of replaced logs, and returns a phrase about them. Fails if there are no others.
-async fn redrivable(
-    letters: &Letters,
-    list: Vec<GroupLetters>,
-) -> Result<(Vec<GroupLetters>, String), CliError> {
-    let (replaced, list): (Vec<_>, Vec<_>) =
-        list.into_iter().partition(GroupLetters::is_source_replaced);
-    let Some(first) = replaced.first() else { return Ok((list, String::new())) };
-    if list.is_empty() {
-        // Refused, with the reason.
-        letters.redrive(first).await?;
-    }
-    Ok((list, format!("; left out {} of a source log that was replaced", records(&replaced))))
 }
 
 /// Asks for confirmation unless `yes` is set.

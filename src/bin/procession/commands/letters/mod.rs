@@ -4,6 +4,7 @@ mod args;
 mod change;
 mod inspect;
 mod open;
+mod sources;
 
 use self::args::Selection;
 pub(crate) use self::args::{Command, Kind};
