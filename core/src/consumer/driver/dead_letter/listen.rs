@@ -12,9 +12,9 @@ use super::report::{back_off, truncated};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::Unread;
 use crate::dead_letter::{ControlRecord, Spans, end_of, for_each, read_next};
-use crate::log::{Chunk, Log, Position, Version};
+use crate::log::{Log, Position, Version};
 use crate::signal::Seen;
-use crate::types::{Fingerprint, Offset, Partition};
+use crate::types::{Fingerprint, Offset, Partition, Stored};
 use crate::{Error, ErrorKind};
 
 /// After this many reads in a row that have not caught up with the writers, redrives stop waiting for the listener.
@@ -26,9 +26,19 @@ pub(super) async fn listen_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
     let (version, seen, spans) = (Version::NEVER, Seen::default(), Spans::new());
     let unread = engine.locked(|state| state.dead_letters().unread(number));
-    let last_read = BTreeMap::new();
-    let mut listener =
-        Listener { engine, number, log, version, seen, spans, last_read, unread, reads_behind: 0 };
+    let (last_read, last_ends) = (BTreeMap::new(), None);
+    let mut listener = Listener {
+        engine,
+        number,
+        log,
+        version,
+        seen,
+        spans,
+        last_read,
+        last_ends,
+        unread,
+        reads_behind: 0,
+    };
     loop {
         match listener.read_and_wait().await {
             Ok(()) => {}
@@ -52,6 +62,8 @@ struct Listener<'a> {
     spans: Spans,
     /// The newest record that was read in each of those partitions, and when.
     last_read: BTreeMap<Partition, (Fingerprint, Instant)>,
+    /// The latest answer about the ends of the log, with the version and the time.
+    last_ends: Option<(Vec<Offset>, Version, Instant)>,
     unread: Arc<Unread>,
     reads_behind: u32,
 }
@@ -114,6 +126,16 @@ impl Listener<'_> {
         for (partition, span) in &mut self.spans {
             span.end = ends.get(partition.get() as usize).copied().unwrap_or_default();
         }
+        let now = self.engine.runtime.now();
+        // A change that moves no end may have replaced the last records.
+        if self.last_ends.as_ref().is_some_and(|(before, version, at)| {
+            *before == ends && *version != self.version && *at + CHECK_AFTER <= now
+        }) {
+            for partition in self.last_read.keys() {
+                self.check_last_read(*partition, &[]).await?;
+            }
+        }
+        self.last_ends = Some((ends, self.version, now));
         self.apply(self.spans.clone()).await
     }
 
@@ -134,7 +156,7 @@ impl Listener<'_> {
         }
         while let Some(chunks) = read_next(self.log, &mut spans).await? {
             for chunk in &chunks {
-                self.check_last_read(chunk).await?;
+                self.check_last_read(chunk.partition, &chunk.records).await?;
                 self.engine.update(|state, effects| {
                     state.apply_control_records(self.number, chunk, effects);
                 });
@@ -150,12 +172,9 @@ impl Listener<'_> {
     }
 
     /// Other writers can fill a truncated log up to its former end before this member asks for the end.
-    async fn check_last_read(
-        &self,
-        &Chunk { partition, ref records, .. }: &Chunk,
-    ) -> Result<(), Error> {
+    async fn check_last_read(&self, partition: Partition, new: &[Stored]) -> Result<(), Error> {
         let Some(&(last, read_at)) = self.last_read.get(&partition) else { return Ok(()) };
-        let mut controls = records.iter().filter_map(ControlRecord::read);
+        let mut controls = new.iter().filter_map(ControlRecord::read);
         if self.engine.runtime.now() < read_at + CHECK_AFTER
             && !controls.any(|(_, control)| control.is_command())
         {
