@@ -102,7 +102,7 @@ fn parked_records_whose_log_is_gone_can_be_abandoned() {
     folder.send("log", &[("a", "1")]);
     folder.ok(&format!("{TO_END} --park parked --exec exit 65"));
     folder.send("log", &[("a", "2")]);
-    folder.run(TO_END).fails(&["pass --abandon-letters"]);
+    folder.run(TO_END).fails(&["run once with --abandon-letters"]);
     assert_eq!(folder.ok(&format!("{TO_END} --abandon-letters")), "0:1\ta\t2\n");
     assert_eq!(folder.ok(TO_END), "");
 }

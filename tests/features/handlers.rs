@@ -1,15 +1,14 @@
 //! Handlers as users test them: on a `MemoryLog`, under tokio's paused clock.
-//!
-//! A separate target: the crash-loop test holds the process-wide crash guard under a paused clock.
 
 use std::cell::RefCell;
 use std::future::ready;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
 use procession::{
-    BoxError, Class, ConsumerBuilder, Failure, Policy, Record, Retry, Runtime, Turn, Warning,
+    BoxError, BoxFuture, Class, ConsumerBuilder, Failure, Policy, Record, Retry, Runtime, Timer,
+    Turn, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_tokio::Tokio;
@@ -121,9 +120,10 @@ async fn unlimited_retries_do_not_allow_a_crash_loop() -> anyhow::Result<()> {
     log.producer().send(Record::new("order-1", "paid")).await?;
     // The first two crashes precede the marks, and eight more are counted.
     for run in 1..=11 {
-        let consumer = subscribe(&log).retry(Retry::unlimited());
+        let consumer =
+            subscribe(&log).retry(Retry::unlimited()).runtime(Process(Tokio::current(), run));
         let running = consumer.run_local(|_| std::future::pending::<anyhow::Result<()>>());
-        // Dropping a run leaves the same progress as a crash.
+        // To another process, a dropped run looks like a crash.
         let ended = tokio::time::timeout(60 * SECOND, running).await.ok().transpose()?;
         assert_eq!(ended.map(|summary| summary.records_skipped), (run == 11).then_some(1));
     }
@@ -157,4 +157,25 @@ async fn attempts<E: Into<BoxError> + Send>(
     handler: impl Fn() -> Result<(), E> + Send + Sync,
 ) -> u64 {
     consumer.run_local(|_| ready(handler())).await.expect("failures are skipped").turns_failed
+}
+
+/// The simulated process with this number.
+struct Process(Tokio, u64);
+
+impl Runtime for Process {
+    fn now(&self) -> std::time::Instant {
+        self.0.now()
+    }
+    fn wall(&self) -> SystemTime {
+        self.0.wall()
+    }
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.0.spawn(task);
+    }
+    fn timer(&self) -> Box<dyn Timer> {
+        self.0.timer()
+    }
+    fn process(&self) -> u64 {
+        self.1
+    }
 }

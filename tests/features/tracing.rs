@@ -128,9 +128,12 @@ async fn a_delivery_has_a_span_that_records_a_drop() {
     let mut stream = log_with("stream", [Record::new("a", "1")]).await.build().unwrap().stream();
     drop(stream.next().await);
     let delivery = stream.next().await.unwrap().unwrap();
-    delivery.span().in_scope(|| info!("delivered"));
+    delivery.span().in_scope(|| info!("in the span of a delivery"));
     delivery.ack().unwrap();
-    assert_contains(&lines("delivered")[0], &["log=\"stream\" partition=0 offset=0"]);
+    assert_contains(
+        &lines("in the span of a delivery")[0],
+        &["log=\"stream\" partition=0 offset=0"],
+    );
     let errors: Vec<_> =
         spans("process stream").iter().map(|it| attribute(it, "error.type")).collect();
     assert_eq!(errors, [Some("abandoned".into()), None]);

@@ -95,7 +95,7 @@ async fn postgres_continues_when_a_connection_goes_silent_in_any_statement() {
         let log = log_of([event("first event", "a"), plain("b")]).await;
         proxy.lock().unwrap().silence_after = Some(text);
         let inbox = Inbox::new(pool).idle_timeout(Duration::from_secs(1));
-        in_time(drain(&inbox, once(&log))).await;
+        in_time(Box::pin(drain(&inbox, once(&log)))).await;
         assert_eq!(proxy.lock().unwrap().silence_after, None);
         assert_eq!(effects(&db.pool).await, ["a", "b"], "{text}");
     };

@@ -135,9 +135,7 @@ async fn consume(
         + endpoint.map_or(0, |it| it.interrupted());
     match (result, halt.get()) {
         (Err(e), _) if e.to_string().contains(ABANDON_CALL) => {
-            let text =
-                e.to_string().replace(&format!("call {ABANDON_CALL}"), "pass --abandon-letters");
-            Err(text.replace(ABANDON_CALL, "--abandon-letters").into())
+            Err(e.to_string().replace(ABANDON_CALL, "--abandon-letters").into())
         }
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
