@@ -32,7 +32,7 @@ pub(crate) fn with_logs(claimed: Record, source: &dyn Log, letters: &dyn Log) ->
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replaced {
-    /// The dead-letter log is a copy, in which nobody has claimed the source.
+    /// The dead-letter log is a copy, in which no member has claimed the source.
     Copied,
     /// The subscription has moved to another log of the same name.
     Recreated,
