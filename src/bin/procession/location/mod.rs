@@ -1,5 +1,7 @@
 //! Names a log on the command line, and opens it for reading or writing.
 
+#[cfg(feature = "kafka")]
+mod kafka;
 mod open;
 mod properties;
 

@@ -11,6 +11,8 @@ use procession::PostgresLog;
 use procession::{AnyLog, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
 
 use super::Location;
+#[cfg(feature = "kafka")]
+use super::kafka::connect;
 use super::properties::ClientArgs;
 use crate::error::CliError;
 
@@ -132,22 +134,6 @@ async fn file_options(path: &Path, missing: IfMissing) -> Result<OpenOptions, Er
         }
         IfMissing::Create(_) => Ok(options),
     }
-}
-
-#[cfg(feature = "kafka")]
-async fn connect(brokers: &str, topic: &str, client: &ClientArgs) -> Result<KafkaLog, CliError> {
-    let mut options = KafkaLog::connect(brokers, topic);
-    for (name, value) in client.read()? {
-        options = options.set(name, value);
-    }
-    options.await.map_err(|e| match e.kind() {
-        ErrorKind::NotFound => format!(
-            "topic {topic:?} does not exist at {brokers}; correct the name, or create it with \
-             `kafka-topics.sh --create`"
-        )
-        .into(),
-        _ => e.into(),
-    })
 }
 
 #[cfg(not(feature = "kafka"))]
