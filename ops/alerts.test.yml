@@ -120,6 +120,16 @@ tests:
         eval_time: 150s
         exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
 
+  - name: a consumer whose every turn fails fires
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_turns_failing{messaging_consumer_group_name="a"}'
+        values: 0 1x9
+    promql_expr_test:
+      - expr: count by (severity) (ALERTS{alertname="ProcessionTurnsFailing", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{severity="critical"}', value: 1}]
+
   - name: failing commits fire after a minute
     interval: 30s
     input_series:

@@ -1,4 +1,4 @@
-# Prometheus alert rules for procession; see docs/metrics.md.
+# Prometheus alert rules for procession; see docs/metrics.md. The label `namespace` is optional.
 groups:
   - name: procession
     rules:
@@ -58,8 +58,8 @@ groups:
 
       - alert: ProcessionSubscriptionMissing
         expr: |
-          group by (messaging_consumer_group_name) (last_over_time(procession_consumer_live[1d]))
-          unless group by (messaging_consumer_group_name) (procession_consumer_live)
+          group by (namespace, messaging_consumer_group_name) (last_over_time(procession_consumer_live[1d]))
+          unless group by (namespace, messaging_consumer_group_name) (procession_consumer_live)
         for: 2m
         labels:
           severity: critical
@@ -76,10 +76,19 @@ groups:
           summary: The circuit breaker of {{ $labels.messaging_consumer_group_name }} is open on {{ $labels.instance }}
           description: A dependency of the handler is down. The consumer continues when a probe succeeds.
 
+      - alert: ProcessionTurnsFailing
+        expr: procession_consumer_turns_failing == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Every new record of {{ $labels.messaging_consumer_group_name }} fails on {{ $labels.instance }}
+          description: The process's log has the errors. If a deploy is the cause, pause the subscription, fix it, and redrive.
+
       # A tenant that is postponed again and again runs for a moment in between.
       - alert: ProcessionTenantWaiting
         expr: |
-          max by (messaging_consumer_group_name, procession_tenant, procession_state) (
+          max by (namespace, messaging_consumer_group_name, procession_tenant, procession_state) (
             max_over_time(procession_tenants_waiting[1m])
           ) > 0
         for: 5m
@@ -92,8 +101,8 @@ groups:
       # For when no tenant is named for long enough, as with members of an earlier release.
       - alert: ProcessionTenantCircuitOpen
         expr: |
-          sum by (messaging_consumer_group_name) (procession_tenants{procession_state="circuit_open"}) > 0
-          unless on (messaging_consumer_group_name) ALERTS{alertname="ProcessionTenantWaiting", alertstate="firing", procession_state="circuit_open"}
+          sum by (namespace, messaging_consumer_group_name) (procession_tenants{procession_state="circuit_open"}) > 0
+          unless on (namespace, messaging_consumer_group_name) ALERTS{alertname="ProcessionTenantWaiting", alertstate="firing", procession_state="circuit_open"}
         for: 5m
         labels:
           severity: warning
@@ -111,7 +120,7 @@ groups:
           description: Check the disk, the broker and any output logs. After a restart, the records since the last commit run again.
 
       - alert: ProcessionGroupsHeld
-        expr: sum by (messaging_consumer_group_name, procession_state) (procession_groups{procession_state=~"parked|blocked"}) > 0
+        expr: sum by (namespace, messaging_consumer_group_name, procession_state) (procession_groups{procession_state=~"parked|blocked"}) > 0
         for: 1m
         labels:
           severity: warning
@@ -120,7 +129,7 @@ groups:
           description: Fix the cause, then redrive or release them.
 
       - alert: ProcessionDeadLetters
-        expr: sum by (messaging_consumer_group_name) (procession_partition_dead_letters) > 0
+        expr: sum by (namespace, messaging_consumer_group_name) (procession_partition_dead_letters) > 0
         for: 5m
         labels:
           severity: warning
@@ -130,7 +139,7 @@ groups:
 
       # A group may be near its limit for only one scrape.
       - alert: ProcessionRetriesNearLimit
-        expr: sum by (messaging_consumer_group_name) (max_over_time(procession_groups_near_retry_limit[2m])) > 0
+        expr: sum by (namespace, messaging_consumer_group_name) (max_over_time(procession_groups_near_retry_limit[2m])) > 0
         labels:
           severity: warning
         annotations:
@@ -139,7 +148,7 @@ groups:
 
       # Every relay reports its whole outbox. One that cannot read it keeps its last values, which are ignored.
       - alert: ProcessionOutboxBehind
-        expr: max by (procession_outbox_name) (procession_outbox_oldest_age unless procession_outbox_relay_up == 0) > 300
+        expr: max by (namespace, procession_outbox_name) (procession_outbox_oldest_age unless procession_outbox_relay_up == 0) > 300
         for: 1m
         labels:
           severity: warning
@@ -148,7 +157,7 @@ groups:
           description: Resolve its held keys on the admin page. If there are none, the relay's log says why it cannot publish.
 
       - alert: ProcessionOutboxKeysHeld
-        expr: max by (procession_outbox_name) (procession_outbox_held_keys unless procession_outbox_relay_up == 0) > 0
+        expr: max by (namespace, procession_outbox_name) (procession_outbox_held_keys unless procession_outbox_relay_up == 0) > 0
         for: 1m
         labels:
           severity: warning
@@ -158,8 +167,8 @@ groups:
 
       - alert: ProcessionOutboxRelayDown
         expr: |
-          group by (procession_outbox_name) (last_over_time(procession_outbox_relay_up[1d]))
-          unless group by (procession_outbox_name) (procession_outbox_relay_up == 1)
+          group by (namespace, procession_outbox_name) (last_over_time(procession_outbox_relay_up[1d]))
+          unless group by (namespace, procession_outbox_name) (procession_outbox_relay_up == 1)
         for: 2m
         labels:
           severity: critical
@@ -168,7 +177,7 @@ groups:
           description: Its database is down, or its relays have stopped. If it was retired, silence this alert for a day.
 
       - alert: ProcessionTimersOverdue
-        expr: max by (procession_outbox_name) (procession_timers_overdue_by unless procession_outbox_relay_up == 0) > 300
+        expr: max by (namespace, procession_outbox_name) (procession_timers_overdue_by unless procession_outbox_relay_up == 0) > 300
         for: 1m
         labels:
           severity: warning
@@ -177,7 +186,7 @@ groups:
           description: "`procession admin timers` lists it. If it has fired, its consumer is behind or has skipped it; if not, see the relay."
 
       - alert: ProcessionVersionsWaiting
-        expr: max by (procession_versions_name) (procession_versions_oldest_age) > 300
+        expr: max by (namespace, procession_versions_name) (procession_versions_oldest_age) > 300
         for: 1m
         labels:
           severity: warning
@@ -186,7 +195,7 @@ groups:
           description: The admin page names the key and the version that it waits for. Send that again, or call `Versions::skip_to`.
 
       - alert: ProcessionVersionsFailed
-        expr: max by (procession_versions_name) (procession_versions_failed_keys) > 0
+        expr: max by (namespace, procession_versions_name) (procession_versions_failed_keys) > 0
         for: 1m
         labels:
           severity: warning

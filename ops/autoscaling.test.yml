@@ -140,3 +140,25 @@ tests:
       - expr: ceil(procession:replicas:wanted)
         eval_time: 2m
         exp_samples: [{labels: '{messaging_consumer_group_name="s"}', value: 2}]
+
+  - name: turns that hang add no replica, and namespaces are separate
+    interval: 15s
+    input_series:
+      - series: 'procession_budget_usage{messaging_consumer_group_name="s",namespace="hangs",instance="a",procession_resource="turns"}'
+        values: 16x9
+      - series: 'procession_budget_limit{messaging_consumer_group_name="s",namespace="hangs",instance="a",procession_resource="turns"}'
+        values: 16x9
+      - series: 'procession_turns{messaging_consumer_group_name="s",namespace="hangs",instance="a",procession_outcome="done"}'
+        values: 5x9
+      - series: 'procession_budget_usage{messaging_consumer_group_name="s",namespace="busy",instance="a",procession_resource="turns"}'
+        values: 16x9
+      - series: 'procession_budget_limit{messaging_consumer_group_name="s",namespace="busy",instance="a",procession_resource="turns"}'
+        values: 16x9
+      - series: 'procession_turns{messaging_consumer_group_name="s",namespace="busy",instance="a",procession_outcome="done"}'
+        values: 5+100x9
+    promql_expr_test:
+      - expr: ceil(procession:replicas:wanted)
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{messaging_consumer_group_name="s",namespace="hangs"}', value: 1}
+          - {labels: '{messaging_consumer_group_name="s",namespace="busy"}', value: 2}

@@ -4,15 +4,33 @@ groups:
     interval: 15s
     rules:
       # The replicas that would be 70 % busy. Unlike lag, running turns do not count the backlog of a stuck key, or of a
-      # paused or throttled tenant. Hardly any run during an outage, so an open breaker keeps the current number.
+      # paused or throttled tenant. A member counts as at most one replica if it has finished nothing for two minutes,
+      # because its turns may hang.
+      - record: procession:replicas:busy
+        expr: |
+          sum by (namespace, messaging_consumer_group_name) (
+            (
+              clamp_max(
+                avg_over_time(procession_budget_usage{procession_resource="turns"}[1m])
+                / (procession_budget_limit{procession_resource="turns"} > 0) / 0.7,
+                1
+              )
+              and on (namespace, instance, messaging_consumer_group_name)
+              (rate(procession_turns{procession_outcome="done"}[2m]) == 0 or procession_consumer_circuit_open == 1)
+            )
+            or
+            clamp_max(
+              avg_over_time(procession_budget_usage{procession_resource="turns"}[1m])
+              / (procession_budget_limit{procession_resource="turns"} > 0),
+              1
+            ) / 0.7
+          )
+
+      # Hardly any turns run during an outage, so it keeps at least the current number.
       - record: procession:replicas:wanted
         expr: |
           (
-            count by (messaging_consumer_group_name) (procession_consumer_live == 1)
-            and on (messaging_consumer_group_name) procession_consumer_circuit_open == 1
+            count by (namespace, messaging_consumer_group_name) (procession_consumer_live == 1) > procession:replicas:busy
+            and on (namespace, messaging_consumer_group_name) procession_consumer_circuit_open == 1
           )
-          or
-          sum by (messaging_consumer_group_name) (
-            avg_over_time(procession_budget_usage{procession_resource="turns"}[1m])
-            / (procession_budget_limit{procession_resource="turns"} > 0)
-          ) / 0.7
+          or procession:replicas:busy

@@ -124,6 +124,12 @@ class Run:
             time.sleep(0.05)
 
 
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
 def install() -> None:
     """Installs the versions that the guide names."""
     pip = re.findall(r"^pip install (\S+)$", GUIDE, re.MULTILINE)

@@ -74,7 +74,17 @@ pub struct Failure {
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
     unavailable: bool,
+    symptoms: Symptoms,
     postponed: Option<Postponed>,
+}
+
+/// What a transient failure shows about the handler's dependency.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Symptoms {
+    /// The connection broke, or a gateway answered in its place.
+    pub(crate) is_unanswered: bool,
+    /// The handler has stopped waiting for it, and it may still be working.
+    pub(crate) is_timeout: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -159,6 +169,7 @@ impl Failure {
             done: 0,
             classified: true,
             unavailable: false,
+            symptoms: Symptoms::default(),
             postponed: None,
         }
     }
@@ -223,6 +234,26 @@ impl Failure {
         matches!(self.postponed, Some(Postponed::Tenant))
     }
 
+    /// For HTTP push: the connection broke, or a gateway answered. Two keys in a row with this mark are an outage.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn unanswered(mut self) -> Self {
+        self.symptoms.is_unanswered = true;
+        self
+    }
+
+    /// For HTTP push: this limits the concurrency as an expired `turn_timeout` does.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn timed_out(mut self) -> Self {
+        self.symptoms.is_timeout = true;
+        self
+    }
+
+    pub(crate) const fn symptoms(&self) -> Symptoms {
+        self.symptoms
+    }
+
     /// Returns the wrapped error.
     #[must_use]
     pub fn into_inner(self) -> BoxError {
@@ -274,8 +305,16 @@ impl Failure {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
             Err(error) => match Metadata::find(&*error) {
-                Some(Metadata { class, after, done, classified, unavailable, postponed }) => {
-                    Self { class, error, after, done, classified, unavailable, postponed }
+                Some(Metadata {
+                    class,
+                    after,
+                    done,
+                    classified,
+                    unavailable,
+                    symptoms,
+                    postponed,
+                }) => {
+                    Self { class, error, after, done, classified, unavailable, symptoms, postponed }
                 }
                 None => Self { classified: false, ..Self::transient(error) },
             },
@@ -301,6 +340,7 @@ struct Metadata {
     done: u32,
     classified: bool,
     unavailable: bool,
+    symptoms: Symptoms,
     postponed: Option<Postponed>,
 }
 
@@ -362,8 +402,16 @@ impl fmt::Debug for Failure {
 
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        let Self { class, after, done, classified, unavailable, postponed, .. } = *self;
-        VISITED.set(Some(Metadata { class, after, done, classified, unavailable, postponed }));
+        let Self { class, after, done, classified, unavailable, symptoms, postponed, .. } = *self;
+        VISITED.set(Some(Metadata {
+            class,
+            after,
+            done,
+            classified,
+            unavailable,
+            symptoms,
+            postponed,
+        }));
         Some(&*self.error)
     }
 }

@@ -9,6 +9,7 @@ mod common;
 mod logs;
 
 #[cfg(feature = "json")]
+mod blame;
 mod codec;
 mod control;
 mod cost;

@@ -247,7 +247,7 @@ pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
 /// The failure of a turn that was dropped at its timeout.
 pub(crate) fn timed_out(limit: Duration) -> (Failure, TurnEnd) {
     let why = format!("the turn ran for longer than {limit:?} and was dropped");
-    (Failure::transient(why), TurnEnd::TimedOut)
+    (Failure::transient(why).timed_out(), TurnEnd::TimedOut)
 }
 
 /// Formats an error with its sources.

@@ -12,8 +12,6 @@ use crate::types::{Claim, Offset};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Nanos = 5_000_000_000;
-/// If too few groups fail to open the breaker, and none succeeds, each delays the policy by this much.
-const GRACE_PER_GROUP: Nanos = 60_000_000_000;
 /// With `give_up_after`, a tenant that has only failures for this long is taken to be down, however few its groups are.
 const NO_SUCCESS_MAX: Nanos = 20_000_000_000;
 /// Probes that back off are this fraction of the outage apart, which bounds how much longer they make it.
@@ -37,8 +35,8 @@ pub(crate) struct CircuitRules {
 pub(crate) struct Circuit {
     /// The hashes of distinct groups whose record failed for the first time. Each success removes the oldest.
     evidence: VecDeque<u64>,
-    /// When the first record failed after the last success, and how many groups have.
-    streak: Option<(Nanos, u64)>,
+    /// When the first record failed after the last success.
+    failing_since: Option<Nanos>,
     open: Option<Box<Open>>,
 }
 
@@ -57,7 +55,7 @@ struct Open {
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
-    /// Too few of its groups have failed. It is open only while many tenants fail, or until the grace period ends.
+    /// Too few of its groups have failed. It is open only while many tenants fail, or a last attempt waits for a success.
     is_weak: bool,
     given_up: Option<GivenUp>,
 }
@@ -89,6 +87,8 @@ pub(crate) struct CircuitFailure<'a> {
     pub(crate) is_common: bool,
     /// As an attempt, it would be the record's last.
     pub(crate) is_last: bool,
+    /// No success has shown yet that the record is to blame.
+    pub(crate) is_in_doubt: bool,
     pub(crate) error: &'a str,
 }
 
@@ -200,12 +200,9 @@ impl Circuit {
         }
     }
 
-    pub(crate) fn failed(
-        &mut self,
-        CircuitFailure { evidence, is_unavailable, is_common, is_last, error }: CircuitFailure<'_>,
-        rules: CircuitRules,
-        now: Nanos,
-    ) {
+    pub(crate) fn failed(&mut self, failure: CircuitFailure<'_>, rules: CircuitRules, now: Nanos) {
+        let CircuitFailure { evidence, is_unavailable, is_common, is_last, is_in_doubt, error } =
+            failure;
         let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_weak);
         if !is_own {
             if let Some(group) = evidence
@@ -214,22 +211,19 @@ impl Circuit {
                 self.evidence.push_back(group);
             }
             if evidence.is_some() {
-                let (_, groups) = self.streak.get_or_insert((now, 0));
-                *groups = (*groups + 1).min(self.evidence.len() as u64);
+                self.failing_since.get_or_insert(now);
             }
             is_own = is_unavailable || self.evidence.len() >= rules.min_groups;
         }
-        let is_early =
-            |(since, groups): (Nanos, u64)| now.saturating_sub(since) < groups * GRACE_PER_GROUP;
-        let has_grace = (is_last || self.is_open()) && self.streak.is_some_and(is_early);
-        // A record that has used its attempts is left to the grace period, so one bad record reaches the policy as usual.
+        let awaits_success = (is_last || self.is_open()) && is_in_doubt;
+        // At its last attempt, one bad record reaches the policy as usual.
         let limit = rules.give_up_after.filter(|_| rules.backs_off && !is_last);
-        let failing_since = self.streak.map(|(since, _)| since).filter(|since| {
+        let failing_since = self.failing_since.filter(|since| {
             limit.is_some_and(|limit| now.saturating_sub(*since) >= limit.min(NO_SUCCESS_MAX))
         });
         if is_own {
             self.evidence = VecDeque::new();
-        } else if !is_common && !has_grace && failing_since.is_none() {
+        } else if !is_common && !awaits_success && failing_since.is_none() {
             self.open = None;
             return;
         }
@@ -243,7 +237,7 @@ impl Circuit {
     /// Returns true if the success has closed the breaker. `enough` successes do.
     #[inline]
     pub(crate) fn succeeded(&mut self, enough: usize, now: Nanos) -> bool {
-        self.streak = None;
+        self.failing_since = None;
         let Some(open) = &mut self.open else {
             self.evidence.pop_front();
             return false;

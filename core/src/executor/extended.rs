@@ -75,6 +75,7 @@ extended_executor! {
 
     // The limits and pauses of tenants.
     fn set_concurrency(self: &mut Self, turns: usize);
+    fn cap_tenant(self: &mut Self, cap: Option<(GroupKey, usize)>);
     fn set_portion(self: &mut Self, portion: Portion, now: Instant);
     fn set_tenant_limits(self: &mut Self, name: Option<&GroupKey>, limits: TenantLimits);
     fn set_tenant_paused(self: &mut Self, name: &GroupKey, paused: bool, now: Instant) -> bool;
@@ -84,6 +85,7 @@ extended_executor! {
     fn tenant_resumed_at(self: &Self, turn: TurnId) -> Option<Instant>;
 
     // The turns of tenants.
+    fn tenant_of_turn(self: &Self, turn: TurnId) -> Option<&GroupKey>;
     fn tenant_turn_started(self: &mut Self, turn: &Turn, now: Instant);
     fn keep_tenant_turn(self: &mut Self, turn: TurnId);
     fn release_tenant_turn(self: &mut Self, turn: TurnId, now: Instant);

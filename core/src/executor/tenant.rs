@@ -230,7 +230,6 @@ pub struct TenantCounts {
 
 /// What a failed turn has done to the circuit breaker of its tenant.
 pub(crate) struct TenantFailure {
-    pub(crate) tenant: GroupKey,
     pub(crate) was_open: bool,
     pub(crate) is_open: bool,
 }

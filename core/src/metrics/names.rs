@@ -48,7 +48,8 @@ metrics! {
     LIVE: Gauge, Count, "procession.consumer.live", "1 while the consumer runs.";
     READY: Gauge, Count, "procession.consumer.ready", "1 while the consumer processes records or is on standby.";
     PAUSED: Gauge, Count, "procession.consumer.paused", "1 while the consumer is paused.";
-    CIRCUIT_OPEN: Gauge, Count, "procession.consumer.circuit_open", "1 while the circuit breaker is open.";
+    CIRCUIT_OPEN: Gauge, Count, "procession.consumer.circuit_open", "1 during an outage, also one of all active tenants.";
+    TURNS_FAILING: Gauge, Count, "procession.consumer.turns_failing", "1 while every new record fails.";
     COMMITS_FAILING: Gauge, Count, "procession.consumer.commits_failing", "1 if commits have been failing or pending for ten seconds.";
     DELAY: Gauge, Seconds, "procession.consumer.delay", "The delay of every record. Ages and latencies leave it out.";
     LAST_UPDATE: Gauge, Seconds, "procession.consumer.last_update", "Unix time at which the consumer last published its metrics.";

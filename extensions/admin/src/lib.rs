@@ -65,6 +65,7 @@
 //!   an unknown tenant without `force=true`.
 //! - `/api/release` takes `key`, retries a blocked group, and returns `changed`. With
 //!   `reorder=true`, the newer records of a parked or cascading group overtake its dead letters.
+//!   With `force=true`, the group's running turn is cancelled and runs again.
 //! - `/api/redrive` and `/api/discard` take `key`, `tenant`, `keyless=true` or `all=true`, and
 //!   optionally `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
 //!   and the partition's owner then carries it out. Records that are sent after a discard or

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::channel::oneshot;
+use futures::future::Shared;
 use procession_core::{
     Claim, Commit, Committed, ConsumerBuilder, Emitted, Epoch, Error, ErrorKind, Event, Inlet, Key,
     Log, LogId, LogInfo, Membership, Offset, OffsetStore, Partition, PartitionId, Progress, Seat,
@@ -189,7 +190,10 @@ struct Inner {
     mailbox: Arc<Mailbox>,
     /// Set when joining.
     logs: LogTable,
-    has_joined: AtomicBool,
+    /// Set from the join until its seat leaves.
+    has_joined: Arc<AtomicBool>,
+    /// Resolves when the poll thread of the last join has ended.
+    ended: Mutex<Option<Shared<oneshot::Receiver<()>>>>,
     /// Set for a pattern.
     search: Option<Search>,
     /// Progress is stored in Kafka, and not in a user's store.
@@ -208,6 +212,7 @@ impl Member {
             mailbox,
             logs,
             has_joined,
+            ended: Mutex::default(),
             search,
             keeps_progress,
             offset_client,
@@ -272,6 +277,13 @@ impl Membership for Member {
         if has_joined.swap(true, Ordering::SeqCst) {
             let hint = "this member has already joined; call `subscribe` once for each consumer";
             return refused(hint.to_owned());
+        }
+        // That thread closes the mailbox when it ends.
+        let previous = lock(&self.0.ended).clone();
+        if let Some(ended) = previous {
+            let _ = ended.await;
+            mailbox.set_is_down(false);
+            mailbox.set_has_unread(false);
         }
         lock(logs).clone_from(&infos);
         let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
@@ -340,9 +352,11 @@ impl Membership for Member {
             drop(mailbox.close());
             return Err(spawn_failed(operation(), &cause));
         }
+        let ended = lock(&self.0.ended).insert(ended.shared()).clone();
         Ok(Box::new(KafkaSeat {
             mailbox: Arc::clone(mailbox),
-            ended: ended.shared(),
+            ended,
+            has_joined: Arc::clone(has_joined),
             jobs,
             members: MemberLookup::new(Arc::clone(&subscription.member)),
             log: log.clone(),

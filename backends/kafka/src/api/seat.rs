@@ -32,6 +32,8 @@ pub(super) struct KafkaSeat {
     /// Resolves when the poll thread has ended.
     pub(super) ended: Shared<oneshot::Receiver<()>>,
     pub(super) jobs: Jobs,
+    /// Leaving clears it, so that the member can join again.
+    pub(super) has_joined: Arc<AtomicBool>,
     pub(super) members: MemberLookup,
     pub(super) log: KafkaLog,
     pub(super) group: String,
@@ -109,6 +111,7 @@ impl Seat for KafkaSeat {
     }
 
     async fn leave(&self, deadline: Instant) -> Result<(), Error> {
+        self.has_joined.store(false, Ordering::SeqCst);
         let is_down = self.mailbox.is_down();
         let deadline =
             if is_down { deadline.min(Instant::now() + LEAVE_WHILE_DOWN_WITHIN) } else { deadline };
@@ -139,6 +142,10 @@ impl Seat for KafkaSeat {
 
 impl Drop for KafkaSeat {
     fn drop(&mut self) {
+        // The mailbox may belong to a later join by now.
+        if self.ended.peek().is_some() {
+            return;
+        }
         let (deadline, reply) = (Instant::now() + LEAVE_IN_BACKGROUND_WITHIN, oneshot::channel().0);
         self.mailbox.send(|commands| {
             commands.leave.get_or_insert(LeaveRequest { deadline, reply });

@@ -50,17 +50,19 @@ pub struct Delivery {
     counted: bool,
     /// Since when the user holds it, while a turn timeout is set.
     since: Option<Instant>,
+    /// The engine's count from before the turn was taken. While it is the same, the turn is not cancelled.
+    cancellations: u64,
 }
 
 impl Delivery {
     /// The engine counts it already.
     #[inline]
-    pub(crate) fn new(turn: Turn, engine: Arc<Engine>) -> Self {
+    pub(crate) fn new(turn: Turn, engine: Arc<Engine>, cancellations: u64) -> Self {
         let span = span::of_turn(&engine.config, &turn, None);
         observe(&engine.config, turn.claim(), |events| events.began(&Running::of(&turn)));
         let since =
             engine.options().turn_timeout.and_then(|_| engine.watch(None, &Running::of(&turn)));
-        Self { turn, span, engine, judged: false, counted: true, since }
+        Self { turn, span, engine, judged: false, counted: true, since, cancellations }
     }
 
     /// The turn, with its records, group, attempt and epoch. Also available through `Deref`.

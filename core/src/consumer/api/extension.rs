@@ -8,7 +8,7 @@ use crate::Error;
 use crate::consumer::report::Warning;
 use crate::executor::TurnId;
 use crate::history::ClaimHistory;
-use crate::types::{LogUuid, Offset, Partition, PartitionId};
+use crate::types::{GroupKey, LogUuid, Offset, Partition, PartitionId};
 
 #[doc(hidden)]
 impl ConsumerBuilder {
@@ -66,6 +66,43 @@ impl ExtensionHandle<'_> {
     #[must_use]
     pub fn uncapped_concurrency(&self) -> usize {
         self.0.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
+    }
+
+    /// Reports an outage with this cause in the health and the status, or ends that report.
+    pub fn set_outage(&self, cause: Option<String>) {
+        if let Some(engine) = self.0.engine() {
+            engine.locked(|state| state.presence().outage = cause);
+        }
+    }
+
+    /// Makes the member leave its subscription or not join it, or lets it join. It keeps running, with its pauses and
+    /// metrics. The membership must allow a second join.
+    pub fn set_stays_out(&self, stays_out: bool) {
+        if let Some(engine) = self.0.engine() {
+            engine.locked(|state| state.presence().stays_out = stays_out);
+            engine.changed.notify();
+        }
+    }
+
+    /// Whether a member that has joined would leave for [`set_stays_out`](Self::set_stays_out).
+    #[must_use]
+    pub fn may_leave(&self) -> bool {
+        self.0.engine().is_some_and(|engine| engine.options().may_leave())
+    }
+
+    /// Makes the workers drop the running turns of a key, and returns those. They run again without spending an attempt.
+    #[must_use]
+    pub fn cancel_turns(&self, key: &GroupKey) -> Vec<TurnId> {
+        let Some(engine) = self.0.engine() else { return Vec::new() };
+        let turns = engine.locked(|state| state.running().cancel(key));
+        engine.notify_cancelled();
+        turns
+    }
+
+    /// Whether such a turn still runs. One that blocks its thread, or that the application holds, cannot be dropped.
+    #[must_use]
+    pub fn is_cancelling(&self, turn: TurnId) -> bool {
+        self.0.engine().is_some_and(|it| it.locked(|state| state.running().is_cancelled(turn)))
     }
 
     /// Stops or continues the turn's timeout. Call [`forget_turn_waits`](Self::forget_turn_waits) when the turn ends.

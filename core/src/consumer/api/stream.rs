@@ -183,10 +183,11 @@ impl Deliveries {
     #[inline]
     fn deliver(&mut self, now: Instant) -> Option<Delivery> {
         let CloseOnDrop(engine) = self.guard.as_deref()?;
+        let cancellations = engine.cancellations();
         engine.deliver(&mut self.next, now);
         let turn = self.next.pop()?;
         self.slice.delivered(now);
-        Some(Delivery::new(turn, Arc::clone(engine)))
+        Some(Delivery::new(turn, Arc::clone(engine), cancellations))
     }
 }
 

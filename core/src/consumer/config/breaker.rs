@@ -18,14 +18,24 @@ use crate::executor::{CircuitRules, Timeline};
 /// transient failures. A failure with a [requested delay](crate::Failure::retry_after) opens it only if it is
 /// `unavailable`.
 ///
-/// The failures before the breaker opens are attempts. Allow at least two, or return
-/// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
+/// # Blame
+/// A record is to blame if it fails, then another turn of its tenant starts and succeeds, and then it fails again. If its
+/// turn started right after a success, that failure is an attempt even while a breaker is open.
 ///
+/// Without such a success, the last attempt is repeated while two or more groups are failing: for up to 15 minutes, or
+/// without limit once they are `min_groups`. Under `until_end`, only the latter applies. It is also repeated up to 32
+/// times while many records fail and then succeed. Only `Failure::unavailable` protects a group that fails alone.
+///
+/// # Overload
+/// When a turn exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) and no later one has overtaken it, the
+/// concurrency is lowered to half of the turns that succeeded meanwhile. Successes raise it again. One more turn may run
+/// for a record that has not timed out. While the timeouts are those of one tenant, only that is limited.
+///
+/// # Tenants
 /// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules. It also
 /// opens on weaker evidence:
 ///
-/// - If a record would exhaust its retries, and the tenant has had no success since a record began to fail. That
-///   delays the policy until one minute for each failing group has passed since then.
+/// - While a last attempt waits for a success. It waits at least a minute for each failing group of the tenant.
 /// - At one failure, while failing tenants outnumber successful turns by `min_groups`.
 ///
 /// A tenant's probes back off: the interval grows to an eighth of the time since its last success, up to 30 seconds.

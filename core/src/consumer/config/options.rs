@@ -197,6 +197,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Leaving the subscription for a while would restart `give_up_after`, and `until_end` could take it for the end.
+    pub(crate) fn may_leave(&self) -> bool {
+        !self.until_end && self.circuit_breaker.is_none_or(|it| it.give_up_after.is_none())
+    }
+
     /// Whether the consumer runs inside its caller's future.
     pub(crate) fn is_inline(&self) -> bool {
         self.runtime.is_none() || self.spawns_nothing

@@ -18,6 +18,7 @@ mod metrics;
 mod outputs;
 mod overflow;
 mod reload;
+mod seat;
 mod seek;
 mod shutdown;
 mod starts;
@@ -69,6 +70,7 @@ impl Driver {
         };
         engine.update(|state, effects| state.joined(Arc::clone(&seat), effects));
         find_ends(engine).await;
+        let mut seat = Some(seat);
         let leave_by = {
             let foreground = pin!(shutdown::commit_until_stopped(engine));
             let background = pin!(async {
@@ -87,8 +89,7 @@ impl Driver {
                     slow_turns_loop(engine),
                     full_windows_loop(engine),
                     suspect_lease_loop(engine),
-                    shutdown::stop_at_end(engine, &*seat),
-                    async { engine.fail(seat.drive().await) },
+                    self.drive_seat(&mut seat),
                 );
                 std::future::pending().await
             });
@@ -97,6 +98,7 @@ impl Driver {
             leave_by
         };
         engine.release(&engine.partitions());
+        let Some(seat) = seat else { return engine.close(Ok(())) };
         engine.close(seat.leave(leave_by).await)
     }
 
@@ -108,6 +110,7 @@ impl Driver {
             engine.warn(&Warning::SettingIgnored { setting, remedy });
         }
         let resolve = async {
+            seat::until_presence(engine, false).await;
             controls::load_at_start(engine).await?;
             known.load(engine).await;
             starts::resolve(engine).await

@@ -23,7 +23,7 @@ pub(super) const CANCEL_WITHIN: Duration = Duration::from_secs(1);
 /// heartbeats to complete a rebalance.
 const COMMIT_WITHIN: Duration = Duration::from_secs(6);
 /// The minimum timeout for leaving. A Kafka group may need this long to answer a join and then a leave.
-const LEAVE_WITHIN: Duration = Duration::from_secs(12);
+pub(super) const LEAVE_WITHIN: Duration = Duration::from_secs(12);
 /// The timeout for leaving after the last commit ran out of time, since the coordinator is probably down too.
 const LEAVE_AFTER_OUTAGE_WITHIN: Duration = Duration::from_secs(1);
 

@@ -42,6 +42,8 @@ impl Engine {
             Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. } => admit(6),
             Warning::DeliveryDropped { .. } => admit(7),
             Warning::EndWaits { .. } => admit(8),
+            Warning::Overloaded { .. } => admit(9),
+            Warning::KeepsWaiting { .. } => admit(10),
             _ => Some(0),
         };
         let fields = WarningFields::of(warning);

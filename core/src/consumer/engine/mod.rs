@@ -72,7 +72,7 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 9]>,
+    log_limiters: Mutex<[LogLimiter; 11]>,
     retry_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
     rates: Mutex<Rates>,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::Engine;
 use crate::ErrorKind;
 use crate::consumer::config::Options;
+use crate::executor::TurnId;
 use crate::log::{Chunk, Log};
 use crate::membership::{Drain, DrainSource, Drained};
 use crate::resize::Growth;
@@ -135,6 +136,13 @@ impl Engine {
     /// Whether the turns of this claim must be dropped.
     pub(crate) fn is_cancelled(&self, claim: Claim) -> bool {
         self.locked(|state| state.assignment().is_cancelled(claim)) || self.is_closed()
+    }
+
+    /// Whether this turn must be dropped.
+    pub(crate) fn is_turn_cancelled(&self, claim: Claim, turn: TurnId) -> bool {
+        self.locked(|state| {
+            state.assignment().is_cancelled(claim) || state.running().is_cancelled(turn)
+        }) || self.is_closed()
     }
 
     pub(crate) fn notify_cancelled(&self) {

@@ -97,6 +97,16 @@ impl Engine {
         match self.blame(running, &failure, &error, now) {
             Blame::Record => {}
             Blame::NewOutage | Blame::Outage => return running.excused(&failure.0, failure.1, now),
+            Blame::Undecided(delay) => {
+                let scope =
+                    Scope { partition: running.claim.partition, key: running.group.clone() };
+                let offset = running.offset_of(running.records_done(&failure.0));
+                let error =
+                    format!("{error}; the last attempt is repeated, because other keys fail too");
+                self.locked(|state| state.add_failed(scope, offset, &error, true));
+                self.log_retry(running, offset, running.attempt, &error);
+                return running.excused(&failure.0.retry_after(delay), failure.1, now);
+            }
             Blame::GivenUp => return running.given_up(&self.config, failure),
         }
         let timed = |attempt, limit| {
@@ -124,6 +134,9 @@ impl Engine {
             (self.runtime.now(), failure.delay().unwrap_or_default().max(POSTPONE_MIN));
         if failure.postpones_tenant() {
             delay = delay.min(POSTPONE_TENANT_MAX);
+            self.update(|state, effects| {
+                state.note_wait(running.id, later(now, delay), now, effects)
+            });
             if self.locked(|state| state.postpone_tenant(running.id, later(now, delay), now)) {
                 self.notify_cancelled();
             }

@@ -68,6 +68,10 @@ impl<'a> WarningFields<'a> {
             Warning::SourceReplaced { .. } => plain("source_replaced"),
             Warning::StartIgnored { from, .. } => at("start_ignored", from),
             Warning::KeysNearlyUnique { .. } => plain("keys_nearly_unique"),
+            Warning::Overloaded { .. } => plain("overloaded"),
+            Warning::KeepsWaiting { tenant, .. } => {
+                Self { tenant: tenant.as_ref(), ..plain("keeps_waiting") }
+            }
             Warning::CircuitOpened { tenant, .. } => {
                 Self { tenant: tenant.as_ref(), ..plain("circuit_opened") }
             }

@@ -12,7 +12,7 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// `partition`, `offset`, `group`, `tenant` and `attempts` where they apply.
 /// It also has `log` if the subscription reads several logs.
 ///
-/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `IsolationFull`, `TurnSlow`, `DeliveryDropped`, `EndWaits`, isolations
+/// `KeepsFailing`, `KeepsWaiting`, `CircuitOpened`, `Overloaded`, `GroupHot`, `IsolationFull`, `TurnSlow`, `DeliveryDropped`, `EndWaits`, isolations
 /// and rejoins are each logged at most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
 /// `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,25 @@ pub enum Warning {
         error: String,
         /// The [tenant](crate::ConsumerBuilder::tenant) whose breaker it is; `None` for that of the consumer.
         tenant: Option<GroupKey>,
+    },
+    /// Turns have timed out together, so fewer run at once. The limit rises again as they succeed, and the status shows it.
+    ///
+    /// Remedy: If it recurs, give the dependency more capacity, lower the concurrency, or raise the timeout.
+    #[non_exhaustive]
+    Overloaded {
+        /// The first limit. Further timeouts can lower it.
+        turns: usize,
+    },
+    /// A tenant or the consumer has been postponed or in an outage for 15 minutes, without a success. It is repeated
+    /// each time that the wait has doubled.
+    ///
+    /// Remedy: Fix the dependency or raise its rate limit, before retention deletes the waiting records.
+    #[non_exhaustive]
+    KeepsWaiting {
+        /// The [tenant](crate::ConsumerBuilder::tenant), if the consumer has tenants.
+        tenant: Option<GroupKey>,
+        /// How long it has waited in this process.
+        for_how_long: Duration,
     },
     /// One group has so many of the records that it limits throughput, because a group runs one
     /// turn at a time.
@@ -792,6 +811,8 @@ impl Warning {
             | Self::LogRemoved { .. }
             | Self::PartitionsChanged { .. }
             | Self::CircuitOpened { .. }
+            | Self::Overloaded { .. }
+            | Self::KeepsWaiting { .. }
             | Self::CatchUpWaits { .. }
             | Self::LettersRefused { .. } => None,
         }

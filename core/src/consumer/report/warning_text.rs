@@ -293,6 +293,18 @@ impl fmt::Display for Warning {
                 "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
                  succeed again; last error: {error}"
             ),
+            Self::Overloaded { turns } => write!(
+                f,
+                "turns time out, so the concurrency is lowered to {turns} or less, and rises as they succeed; if \
+                 this recurs, add capacity, lower the concurrency or raise the timeout"
+            ),
+            Self::KeepsWaiting { tenant, for_how_long } => write!(
+                f,
+                "{} has been postponed or in an outage for {} minutes without a success; fix the dependency or \
+                 raise its rate limit",
+                tenant.as_ref().map_or_else(|| "the consumer".to_owned(), |it| format!("tenant \"{it}\"")),
+                for_how_long.as_secs() / 60
+            ),
             Self::TurnSlow { partition, offset, group, for_how_long } => write!(
                 f,
                 "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \

@@ -96,6 +96,10 @@ impl<F: Clone> Assignment<F> {
         self.was_assigned = true;
     }
 
+    pub(super) const fn forget_assignment(&mut self) {
+        self.was_assigned = false;
+    }
+
     pub(super) const fn was_assigned(&self) -> bool {
         self.was_assigned
     }

@@ -13,6 +13,7 @@ mod crash_guard;
 mod dead_letter;
 mod delay;
 mod effects;
+mod evidence;
 mod executor;
 mod failed_groups;
 #[cfg(test)]
@@ -23,7 +24,10 @@ mod key_sampler;
 mod leases;
 mod lifecycle;
 mod machine;
+mod no_success;
 mod outputs;
+mod overload;
+mod presence;
 mod rates;
 mod reloads;
 mod retries;

@@ -1,7 +1,7 @@
 //! Tracks the turns that handlers have, so that one that hangs can be named.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use crate::consumer::report::Warning;
@@ -27,8 +27,22 @@ pub(crate) struct RunningTurns {
     held_since: Option<Instant>,
 }
 
-struct Started {
-    since: Instant,
+/// What had happened when a turn started.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stamp {
+    pub(super) successes: u64,
+    /// These two are set only with a circuit breaker.
+    pub(super) failures: u64,
+    pub(super) follows_success: bool,
+}
+
+pub(super) struct Started {
+    pub(super) since: Instant,
+    pub(super) stamp: Stamp,
+    /// It is neither a retry nor a redrive.
+    pub(super) is_first: bool,
+    /// An operator wants it dropped.
+    is_cancelled: bool,
     partition: PartitionId,
     offset: Offset,
     group: Option<GroupKey>,
@@ -38,10 +52,20 @@ struct Started {
 impl RunningTurns {
     /// Returns true if the driver must set its timer.
     #[inline]
-    pub(super) fn started(&mut self, turn: &Turn, since: Instant) -> bool {
+    pub(super) fn started(&mut self, turn: &Turn, stamp: Stamp, since: Instant) -> bool {
         let (partition, offset, group) = (turn.partition(), turn.offset(), turn.group().cloned());
-        self.turns
-            .insert(turn.id(), Started { since, partition, offset, group, is_reported: false });
+        let is_first = turn.attempt() == 1 && !turn.is_redriven();
+        let started = Started {
+            since,
+            stamp,
+            is_first,
+            is_cancelled: false,
+            partition,
+            offset,
+            group,
+            is_reported: false,
+        };
+        self.turns.insert(turn.id(), started);
         self.last_start = Some(since);
         !std::mem::replace(&mut self.is_armed, true)
     }
@@ -61,8 +85,32 @@ impl RunningTurns {
     }
 
     #[inline]
-    pub(super) fn ended(&mut self, id: TurnId) {
-        self.turns.remove(&id);
+    pub(super) fn ended(&mut self, id: TurnId) -> Option<Started> {
+        self.turns.remove(&id)
+    }
+
+    pub(super) fn get(&self, id: TurnId) -> Option<&Started> {
+        self.turns.get(&id)
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.turns.len()
+    }
+
+    /// Marks the turns of a key for their workers to drop, and returns them.
+    pub(crate) fn cancel(&mut self, key: &GroupKey) -> Vec<TurnId> {
+        let mut cancelled = Vec::new();
+        for (id, turn) in self.turns.iter_mut().filter(|(_, it)| it.group.as_ref() == Some(key)) {
+            turn.is_cancelled = true;
+            cancelled.push(*id);
+        }
+        cancelled
+    }
+
+    /// Whether the turn has that mark, and still runs.
+    pub(crate) fn is_cancelled(&self, id: TurnId) -> bool {
+        self.get(id).is_some_and(|turn| turn.is_cancelled)
     }
 
     /// Returns a warning for each turn that has become slow, oldest first, and when to check again. After `None`, the
@@ -113,7 +161,18 @@ impl RunningTurns {
     }
 }
 
+/// Identifies a group in the records of failures. Records without a key are counted one by one.
+pub(super) fn group_hash(partition: PartitionId, group: Option<&GroupKey>, offset: Offset) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (partition, group.ok_or(offset)).hash(&mut hasher);
+    hasher.finish()
+}
+
 impl Started {
+    pub(super) fn group_hash(&self) -> u64 {
+        group_hash(self.partition, self.group.as_ref(), self.offset)
+    }
+
     const fn rank(&self) -> (Instant, PartitionId, Offset) {
         (self.since, self.partition, self.offset)
     }

@@ -222,7 +222,7 @@ where
         self.cancellations_seen = cancellations;
         self.share = self.engine.share(self.index);
         let engine = Arc::clone(&self.engine);
-        self.evict(|running| engine.is_cancelled(running.claim));
+        self.evict(|running| engine.is_turn_cancelled(running.claim, running.id));
         self.exchange_ended();
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use procession_core::{Error, GroupLetters, Letters};
+use procession_core::{Error, GroupKey, GroupLetters, Handle, Letters};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -20,6 +21,7 @@ use crate::{letters, tenants};
 type Answer = Result<Json<Value>, Refusal>;
 
 const COMMANDS_IN_FLIGHT: usize = 256;
+const CANCEL_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +32,9 @@ pub(crate) struct ReleaseParams {
     /// Accepts that newer records overtake the parked or cascaded ones.
     #[serde(default)]
     reorder: bool,
+    /// Cancels the key's running turn, whose work may continue elsewhere.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Retries a blocked group, or lets the newer records of a parked or cascading one run.
@@ -40,7 +45,8 @@ pub(crate) async fn release(
 ) -> Answer {
     let handle = consumers.select(params.consumer.as_deref())?;
     let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    let changed = handle.retry_blocked(key.clone());
+    let changed =
+        handle.retry_blocked(key.clone()) || params.force && cancel_turns(handle, &key).await?;
     // The replica that forwards the request has looked at the dead letters.
     if changed || forwarded.is_some() {
         return Ok(Json(json!({"changed": changed})));
@@ -56,6 +62,20 @@ pub(crate) async fn release(
         log.bypass(entry).await?;
     }
     Ok(Json(json!({"changed": !held.is_empty()})))
+}
+
+/// Returns whether the key had a running turn.
+async fn cancel_turns(handle: &Handle, key: &GroupKey) -> Result<bool, Refusal> {
+    let (turns, started) = (handle.extension().cancel_turns(key), Instant::now());
+    while turns.iter().any(|turn| handle.extension().is_cancelling(*turn)) {
+        if started.elapsed() >= CANCEL_WITHIN {
+            let message = "the turn cannot be cancelled, because it runs a command or a worker process, blocks its \
+                           thread, or is a delivery outside `run`; end that work, or restart the consumer";
+            return Err(Refusal::new(StatusCode::CONFLICT, message));
+        }
+        tokio::time::sleep(CANCEL_WITHIN / 100).await;
+    }
+    Ok(!turns.is_empty())
 }
 
 /// Selects the dead letters of a key, of a tenant, of the records without a key, or of all groups.

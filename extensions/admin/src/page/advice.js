@@ -62,6 +62,7 @@ const PROBLEMS = {
   session_lost: "The consumer has no contact with the coordinator.",
   commits_failing: "Progress cannot be committed. Check the offset store, any output logs and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
+  turns_failing: "Every new record fails. If a deploy is the cause, pause the consumer, fix it, and redrive the parked keys.",
   partitions_blocked: "More keys lag than can be isolated, so other keys of their partitions wait.",
   crash_guard: "The process has crashed repeatedly. Some records run more slowly, to find one that causes it.",
   stalled: "Some records are not making progress.",

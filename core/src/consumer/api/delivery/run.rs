@@ -71,8 +71,8 @@ impl Delivery {
         &self,
         handler: impl FnOnce(Turn) -> F,
     ) -> Result<Result<F::Output, Panic>, Interrupted> {
-        let mut watch = Watch::new(&self.engine, &self.turn);
-        if self.engine.is_cancelled(self.claim()) {
+        let mut watch = Watch::new(&self.engine, &self.turn, self.cancellations);
+        if watch.is_cancelled() {
             return Err(Interrupted::Cancelled);
         }
         let work = async move { handler(self.turn.clone()).await };
@@ -136,14 +136,21 @@ struct Timeout {
 }
 
 impl<'a> Watch<'a> {
-    fn new(engine: &'a Engine, turn: &'a Turn) -> Self {
+    fn new(engine: &'a Engine, turn: &'a Turn, cancellations_seen: u64) -> Self {
         let timeout = engine.options().turn_timeout.map(|limit| Timeout {
             limit,
             at: later(engine.runtime.now(), limit),
             timer: engine.runtime.timer(),
         });
-        let cancellations_seen = engine.cancellations();
         Self { engine, turn, cancellations_seen, timeout, is_registered: false }
+    }
+
+    #[inline]
+    fn is_cancelled(&mut self) -> bool {
+        let Self { engine, turn, .. } = *self;
+        let seen = std::mem::replace(&mut self.cancellations_seen, engine.cancellations());
+        engine.is_closed()
+            || seen != self.cancellations_seen && engine.is_turn_cancelled(turn.claim(), turn.id())
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Interrupted> {
@@ -153,10 +160,7 @@ impl<'a> Watch<'a> {
             self.is_registered = true;
         }
         engine.drive_stream();
-        let seen = std::mem::replace(&mut self.cancellations_seen, engine.cancellations());
-        if engine.is_closed()
-            || seen != self.cancellations_seen && engine.is_cancelled(turn.claim())
-        {
+        if self.is_cancelled() {
             return Poll::Ready(Interrupted::Cancelled);
         }
         let Some(Timeout { limit, at, timer }) = &mut self.timeout else { return Poll::Pending };

@@ -133,7 +133,9 @@ async fn load_index(
         if load.end_crashing_redrives(&loaded.index).await? {
             continue;
         }
-        load.report_passed(&loaded.index);
+        if load.check_passed(&loaded.index).await? {
+            continue;
+        }
         load.check_replaced().await?;
         load.finish(&mut loaded, resolution).await?;
         return Ok(loaded);
@@ -355,21 +357,40 @@ impl<'a> ClaimLoad<'a> {
         Ok(has_failed)
     }
 
-    /// Reports held groups that the progress has passed without knowing of them.
-    fn report_passed(&self, index: &PartitionIndex) {
+    /// Reports held groups that the progress has passed without knowing of them. It first fails their requested
+    /// redrives, which could run after newer records, and returns whether there were any.
+    async fn check_passed(&mut self, index: &PartitionIndex) -> Result<bool, Error> {
         if self.request.reconciler.expects_letters() || self.has_inherited {
-            return;
+            return Ok(false);
         }
+        let Io { engine, claim: Claim { partition, epoch }, .. } = self.io;
         let held = index
             .groups()
             .filter(|(group, it)| it.kind().holds() && !index.is_dropped(it.last, group));
-        let passed: Vec<_> =
+        let passed: HashSet<_> =
             held.map(|(_, entry)| entry.source).filter(|at| *at < self.progress.next).collect();
-        if let Some(&first) = passed.iter().min() {
-            let (partition, log, keys) =
-                (self.io.claim.partition, self.io.log_name(), passed.len() as u64);
-            self.io.engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
+        let Some(&first) = passed.iter().min() else { return Ok(false) };
+        let mut redrives = index.give_up(epoch);
+        redrives.retain(|(offset, ..)| passed.contains(offset));
+        if redrives.is_empty() {
+            let (log, keys) = (self.io.log_name(), passed.len() as u64);
+            engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
+            return Ok(false);
         }
+        for (offset, group, control) in redrives {
+            self.write_for_next_read(control).await?;
+            let error = "its redrive is cancelled, because another client may have handled newer records of the key; \
+                         seek back to it, or redrive it again to accept that order"
+                .to_owned();
+            engine.warn(&Warning::Failed {
+                partition,
+                offset,
+                group,
+                becomes: "stays in its log",
+                error,
+            });
+        }
+        Ok(true)
     }
 
     /// If the progress has no checkpoint for this log, looks for the letters of a source that this one has replaced.

@@ -134,11 +134,13 @@ impl Series {
     fn add_gauges(&self, status: &Status, updates: &mut Updates) {
         let Status { health, groups, usage, hottest, .. } = status;
         let has = |problem| usize::from(health.problems.contains(&problem));
+        let is_failing = |it: &_| matches!(it, HealthProblem::TurnsFailing { .. });
         for (metric, value) in [
             (names::LIVE, usize::from(health.live)),
             (names::READY, usize::from(health.ready)),
             (names::PAUSED, has(HealthProblem::Paused)),
             (names::CIRCUIT_OPEN, has(HealthProblem::CircuitOpen)),
+            (names::TURNS_FAILING, usize::from(health.problems.iter().any(is_failing))),
             (names::COMMITS_FAILING, has(HealthProblem::CommitsFailing)),
             (names::ACTIVE, groups.active),
             (names::ISOLATED, groups.isolated),

@@ -56,7 +56,8 @@ pub enum HealthProblem {
     ///
     /// Remedy: Restore the progress store. The warning `CommitFailed` has the error.
     CommitsFailing,
-    /// The [circuit breaker](crate::CircuitBreaker) is open.
+    /// The [circuit breaker](crate::CircuitBreaker) is open, several tenants are down and none succeeds, or the endpoint of
+    /// HTTP push accepts no connection.
     ///
     /// Remedy: Fix the dependency that is down.
     CircuitOpen,
@@ -100,13 +101,23 @@ pub enum HealthProblem {
     },
     /// For a minute, no turn has started or a full partition has not been read, although a worker is free and records
     /// wait that no pause, limit, delay or failure of their own explains. It also applies while the cause of the warning
-    /// `PartitionWaits` or `StreamNotPolled` lasts. The consumer stays ready.
+    /// `PartitionWaits` or `StreamNotPolled` lasts, and while turns that have run for 90 s use up the concurrency.
+    /// The consumer stays ready.
     ///
     /// Remedy: Follow `cause`, and explain the oldest keys in the status.
     #[non_exhaustive]
     Stalled {
         /// What holds them, which may include a key. The wording is not stable.
         cause: String,
+    },
+    /// Every new record has failed for 30 s: at least ten, or three that were as far apart. A success ends it. The consumer
+    /// stays ready.
+    ///
+    /// Remedy: Read the errors in the log. If a deploy rejects every record, pause the consumer, fix it, and redrive.
+    #[non_exhaustive]
+    TurnsFailing {
+        /// How many records in a row have failed.
+        records: u64,
     },
 }
 
@@ -123,7 +134,10 @@ impl HealthProblem {
     const fn leaves_ready(&self) -> bool {
         matches!(
             self,
-            Self::PartitionsBlocked { .. } | Self::CrashGuard { .. } | Self::Stalled { .. }
+            Self::PartitionsBlocked { .. }
+                | Self::CrashGuard { .. }
+                | Self::Stalled { .. }
+                | Self::TurnsFailing { .. }
         )
     }
 
@@ -147,6 +161,9 @@ impl fmt::Display for HealthProblem {
             }
             Self::CrashGuard { partitions } => {
                 return write!(f, "crash-loop detection slows {partitions} of its partitions");
+            }
+            Self::TurnsFailing { records } => {
+                return write!(f, "every turn fails: the last {records} records have failed");
             }
             Self::Stalled { cause } => {
                 return write!(f, "stalled: {cause}");

@@ -1,16 +1,16 @@
 //! The consumer's [`Circuit`], with the turns that wait for it and the records that it has excused.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::latest::LatestAttempts;
 use super::probes::{Near, Place, Probes, place_of};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
+use crate::consumer::state::running::group_hash;
 use crate::executor::{Circuit, CircuitFailure, CircuitRules, Fate, Timeline, Turn, TurnId};
 use crate::failure::Failure;
-use crate::types::{Claim, GroupKey, Offset};
+use crate::types::{Claim, GroupCursor, GroupKey, Offset};
 
 /// With tenants, it takes this many times `min_groups` failing tenants. Fewer are probed each by itself.
 const TENANTS_FACTOR: usize = 10;
@@ -51,7 +51,9 @@ pub(crate) enum Blame {
     NewOutage,
     /// It does not count.
     Outage,
-    /// The outage has lasted too long, so the policy applies.
+    /// It would be the last attempt, and the record may not be to blame. It is repeated after this time.
+    Undecided(Duration),
+    /// The outage or the retries have lasted too long, so the policy applies.
     GivenUp,
 }
 
@@ -120,22 +122,17 @@ impl Breaker {
         &mut self,
         (running, tenant): (&Running, Option<&GroupKey>),
         offset: Offset,
-        failure: &Failure,
+        (failure, is_unavailable): (&Failure, bool),
         now: Instant,
     ) -> Blame {
-        let mut hasher = DefaultHasher::new();
-        match (tenant, &running.group) {
-            (Some(tenant), _) => tenant.hash(&mut hasher),
-            (None, Some(group)) => (running.claim.partition, group).hash(&mut hasher),
-            // Records without a key are counted one by one.
-            (None, None) => (running.claim.partition, offset).hash(&mut hasher),
-        }
-        let evidence = self.is_evidence(running, offset, failure).then(|| hasher.finish());
+        let evidence = self.is_evidence(running, offset, failure).then(|| match tenant {
+            Some(_) => GroupCursor::hash_of(tenant),
+            None => group_hash(running.claim.partition, running.group.as_ref(), offset),
+        });
         if let Some(group) = evidence {
             self.latest.failed(running.id, group);
         }
-        let is_down =
-            failure.is_unavailable() || evidence.is_some() && self.latest.have_all_failed();
+        let is_down = is_unavailable || evidence.is_some() && self.latest.have_all_failed();
         let failure = CircuitFailure {
             evidence,
             is_unavailable: is_down && tenant.is_none(),
@@ -167,6 +164,13 @@ impl Breaker {
     pub(super) fn fate(&mut self, turn: &Turn, now: Instant) -> Option<Fate> {
         let now = self.time.observe(now);
         self.circuit.fate(turn, true, &self.time, now)
+    }
+
+    /// Returns true if it was open. The caller must then take the deferred turns.
+    pub(super) fn close(&mut self) -> bool {
+        self.search = Search::default();
+        self.latest.clear();
+        std::mem::take(&mut self.circuit).is_open()
     }
 
     pub(super) fn restart(&mut self) {
@@ -288,8 +292,6 @@ impl Breaker {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::consumer::state::fixtures::turn;
 
@@ -300,7 +302,7 @@ mod tests {
         breaker.failed(
             (&Running::of(&turn(offset, group)), None),
             Offset::new(offset),
-            &Failure::transient("bad"),
+            (&Failure::transient("bad"), false),
             now,
         )
     }
@@ -326,7 +328,7 @@ mod tests {
         succeed(&mut breaker, now);
         let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
         assert_eq!(
-            breaker.failed((&retry, None), retry.offset, &Failure::transient("bad"), now),
+            breaker.failed((&retry, None), retry.offset, (&Failure::transient("bad"), false), now),
             Blame::Record
         );
         assert_eq!(fail(&mut breaker, 5, "d", now), Blame::Record);
@@ -339,7 +341,12 @@ mod tests {
         let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
         let first = Running::of(&turn(0, "bad"));
         assert_eq!(
-            breaker.failed((&first, None), first.offset, &Failure::unavailable("down"), now),
+            breaker.failed(
+                (&first, None),
+                first.offset,
+                (&Failure::unavailable("down"), true),
+                now
+            ),
             Blame::NewOutage
         );
         (0..5).for_each(|offset| breaker.defer(turn(offset, "any"), false));

@@ -204,7 +204,7 @@ impl Admission {
         &mut self,
         turn: (&Running, Option<&GroupKey>),
         offset: Offset,
-        failure: &Failure,
+        failure: (&Failure, bool),
         now: Instant,
     ) -> Blame {
         self.breaker.as_mut().map_or(Blame::Record, |it| it.failed(turn, offset, failure, now))
@@ -235,6 +235,11 @@ impl Admission {
 
     pub(super) fn fate(&mut self, turn: &Turn, now: Instant) -> Option<Fate> {
         self.breaker.as_mut()?.fate(turn, now)
+    }
+
+    /// See [`Breaker::close`].
+    pub(super) fn close_circuit(&mut self) -> bool {
+        self.breaker.as_mut().is_some_and(Breaker::close)
     }
 
     pub(super) fn restart_outage(&mut self) {

@@ -23,7 +23,7 @@ pub(super) use dropped::DroppedClaims;
 pub(super) use suspects::ISOLATION_MAX;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -38,6 +38,8 @@ use crate::types::{Checkpoint, Claim, Marks, Offset, PartitionId, Progress};
 
 /// The most marked turns that wait or run, not counting slow ones. After a crash they run one at a time.
 const PLACES_MAX: usize = 64;
+/// How often a suspect that lets other keys run first checks for their result.
+const YIELD_FOR: Duration = Duration::from_millis(100);
 
 pub(super) struct CrashGuard<T> {
     limits: Limits,
@@ -61,6 +63,8 @@ pub(super) struct CrashGuard<T> {
     is_holding: bool,
     /// The guard was disabled for a claim, and the workers have not been woken yet.
     disabled: bool,
+    /// Since when suspects at their last attempt have let other keys run first.
+    yields_since: Option<Instant>,
 }
 
 struct Marked {
@@ -131,6 +135,7 @@ impl<T> CrashGuard<T> {
             has_unmarked: false,
             is_holding: false,
             disabled: false,
+            yields_since: None,
         }
     }
 
@@ -222,6 +227,21 @@ impl<T> CrashGuard<T> {
     pub(super) fn needs_head(&self, claim: Claim, first: Offset, last: Offset) -> bool {
         let guarded = self.claims.get(&claim.partition);
         guarded.is_some_and(|it| it.needs_commit(first) || it.has_suspect(first, last))
+    }
+
+    /// Until when a record waits, if its next crash would be its last. Other partitions get a moment to be read, and
+    /// turns that hang delay it for a limited time.
+    pub(super) fn yields_until(
+        &mut self,
+        (claim, offset): (Claim, Offset),
+        has_others: bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        if find(&mut self.claims, claim)?.crashes(offset) != self.limits.crashes_max - 1 {
+            return None;
+        }
+        let limit = if has_others { ISOLATION_MAX } else { SLOW_AFTER };
+        (now < later(*self.yields_since.get_or_insert(now), limit)).then(|| later(now, YIELD_FOR))
     }
 
     /// Decides about a turn. Not called while [idle](Self::is_idle).

@@ -6,15 +6,12 @@
 use std::time::Instant;
 
 use super::State;
-use crate::consumer::attempt::{Ended, Running};
-use crate::consumer::report::Warning;
-use crate::consumer::state::admission::{Blame, PauseTarget};
+use crate::consumer::attempt::Ended;
+use crate::consumer::state::admission::PauseTarget;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
 use crate::executor::{ExtendedExecutor, Turn, Verdict};
-use crate::failure::Failure;
 use crate::observe::TurnEnd;
-use crate::types::Offset;
 
 impl State {
     /// Returns whether anything changed.
@@ -96,56 +93,22 @@ impl State {
     pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
         self.end_keep(turn, now);
         self.failed_groups.remove_waiting(&turn.scope());
-        if turn.is_redriven() {
-            self.end_redrive_turn(Ended::cancelled(turn.id(), now), now, effects);
-        } else {
-            self.complete(turn.id(), Verdict::again(now, false), now, effects);
-        }
+        self.put_off(turn, now, now, effects);
     }
 
-    /// Asks the circuit breakers about the transient failure of the record at `offset`.
-    pub(crate) fn blame(
+    /// Returns a turn that has not started to its executor, which yields it again at that time.
+    pub(super) fn put_off(
         &mut self,
-        running: &Running,
-        offset: Offset,
-        (failure, error): (&Failure, &str),
+        turn: &Turn,
+        until: Instant,
         now: Instant,
         effects: &mut Effects,
-    ) -> Blame {
-        if !self.assignment.owns(running.claim) {
-            return Blame::Record;
+    ) {
+        if turn.is_redriven() {
+            self.end_redrive_turn(Ended::cancelled(turn.id(), until), now, effects);
+        } else {
+            self.complete(turn.id(), Verdict::again(until, false), now, effects);
         }
-        let (tenant, of_tenant) = self.blame_tenant(running, offset, (failure, error), now);
-        let mut report = |tenant| {
-            effects.warnings.push(Warning::CircuitOpened { error: error.to_owned(), tenant });
-        };
-        let blame = match of_tenant {
-            Blame::Outage => Blame::Record,
-            _ => self.admission.turn_failed((running, tenant.as_ref()), offset, failure, now),
-        };
-        self.admission.set_circuit_error(error);
-        if blame == Blame::NewOutage {
-            report(None);
-            self.update_outage(now);
-        }
-        if of_tenant == Blame::NewOutage {
-            report(tenant);
-        }
-        if blame == Blame::Record && running.attempt > 1 {
-            // The executor may hold too few groups to open the breaker.
-            self.read_for_probes(effects);
-        }
-        if (blame == Blame::Outage || of_tenant == Blame::Outage)
-            && self.give_up(running, error, now, effects)
-        {
-            self.admission.forget((running.claim, offset));
-            return Blame::GivenUp;
-        }
-        if of_tenant == Blame::Record {
-            return blame;
-        }
-        self.admission.excuse((running.claim, offset));
-        of_tenant
     }
 
     #[inline]
@@ -155,10 +118,21 @@ impl State {
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
         let tenants_wait = || self.executor.extended().is_some_and(|it| it.is_any_tenant_down());
         if self.admission.turn_ended(ended.id, succeeded, tenants_wait, now) {
-            self.update_outage(now);
-            effects.circuits_closed.push(None);
-            self.end_wait(Wait::Circuit, |_| true, now);
-            self.return_deferred(now, effects);
+            self.circuit_closed(now, effects);
         }
+    }
+
+    /// Closes the consumer's breaker without a success, because what opened it is gone.
+    pub(super) fn close_circuit(&mut self, now: Instant, effects: &mut Effects) {
+        if self.admission.close_circuit() {
+            self.circuit_closed(now, effects);
+        }
+    }
+
+    fn circuit_closed(&mut self, now: Instant, effects: &mut Effects) {
+        self.update_outage(now);
+        effects.circuits_closed.push(None);
+        self.end_wait(Wait::Circuit, |_| true, now);
+        self.return_deferred(now, effects);
     }
 }

@@ -100,6 +100,26 @@ impl State {
         waits.then_some(Wait::CrashGuard)
     }
 
+    /// Returns the turn, unless one more crash would send it to the policy and other keys should run first. A process
+    /// that exits at each error also crashes during an outage, but then no turn succeeds.
+    pub(super) fn pass_last_crash(
+        &mut self,
+        turn: Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        if self.summary.turns_done > 0 || turn.is_redriven() {
+            return Some(turn);
+        }
+        let has_others = self.running.len() > 0 || self.has_startable_turns();
+        let guard = self.crash_guard.as_mut();
+        let until =
+            guard.and_then(|it| it.yields_until((turn.claim(), turn.offset()), has_others, now));
+        let Some(until) = until else { return Some(turn) };
+        self.put_off(&turn, until, now, effects);
+        None
+    }
+
     /// Returns the turn if it may start now. The dead-letter log counts the crashes of a redrive.
     #[inline]
     pub(super) fn guard_turn(

@@ -2,6 +2,7 @@
 //! components only through their methods.
 
 mod barriers;
+mod blame;
 mod commits;
 mod control;
 mod crashes;
@@ -16,6 +17,7 @@ mod ownership;
 mod parking;
 mod redrives;
 mod regrouped;
+mod results;
 mod seeks;
 mod selection;
 mod shutdown;
@@ -48,12 +50,16 @@ use super::crash_guard::{CrashGuard, DroppedClaims};
 use super::dead_letter::DeadLetterState;
 use super::delay::Delay;
 use super::effects::Effects;
+use super::evidence::Evidence;
 use super::executor::Executor;
 use super::failed_groups::FailedGroups;
 use super::hidden::Hidden;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
+use super::no_success::NoSuccess;
 use super::outputs::Outputs;
+use super::overload::Overload;
+use super::presence::Presence;
 use super::reloads::Reloads;
 use super::retries::Retries;
 use super::rounds::Rounds;
@@ -80,6 +86,12 @@ pub(crate) struct State {
     executor: Executor,
     assignment: Assignment<ClaimFuture>,
     admission: Admission,
+    evidence: Option<Evidence>,
+    /// The latest failure that it has seen.
+    last_error: String,
+    overload: Overload,
+    no_success: NoSuccess,
+    presence: Presence,
     controls: Controls,
     commits: CommitSchedule,
     claimed: ClaimedProgress,
@@ -159,6 +171,11 @@ impl State {
             executor,
             assignment: Assignment::new(),
             admission: Admission::new(options),
+            evidence: Evidence::new(options),
+            last_error: String::new(),
+            overload: Overload::default(),
+            no_success: NoSuccess::default(),
+            presence: Presence::default(),
             controls: Controls::new(options.tenant_overrides.clone()),
             commits: CommitSchedule::default(),
             claimed: ClaimedProgress::default(),
@@ -218,6 +235,10 @@ impl State {
 
     pub(crate) const fn admission(&mut self) -> &mut Admission {
         &mut self.admission
+    }
+
+    pub(crate) const fn presence(&mut self) -> &mut Presence {
+        &mut self.presence
     }
 
     pub(crate) const fn barriers(&mut self) -> &mut Barriers {

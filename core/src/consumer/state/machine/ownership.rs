@@ -43,6 +43,14 @@ impl State {
         effects.wake_workers = true;
     }
 
+    /// The member has released its partitions, and may join again. Drop the result outside the lock.
+    pub(crate) fn left(&mut self, now: Instant, effects: &mut Effects) -> Option<Arc<dyn Seat>> {
+        self.assignment.forget_assignment();
+        // Other members may finish the records that would close it.
+        self.close_circuit(now, effects);
+        self.seat.take()
+    }
+
     pub(crate) fn assign(&mut self, partitions: &[PartitionId], effects: &mut Effects) {
         self.assignment.note_assignment();
         partitions.iter().for_each(|partition| self.assignment.assign(*partition));
@@ -288,6 +296,9 @@ impl State {
         self.claimed.release(partition);
         self.retries.release(claim);
         self.admission.release(claim);
+        if let Some(evidence) = &mut self.evidence {
+            evidence.release(claim.partition);
+        }
         self.commits.release(claim);
         if let Some(outputs) = &mut self.outputs {
             outputs.release(partition);

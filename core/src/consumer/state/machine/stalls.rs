@@ -1,4 +1,4 @@
-//! The last check for a silent stall: workers are free, but ready turns do not start or a partition is not read.
+//! The last check for a silent stall: all turns hang, ready turns do not start, or a partition is not read.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,8 @@ use crate::runtime::later;
 use crate::types::PartitionId;
 
 const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// Longer than that, because handlers may take a minute.
+const HUNG_AFTER: Duration = Duration::from_secs(90);
 
 impl State {
     /// Whether some turn waits for nothing but the consumer.
@@ -22,8 +24,18 @@ impl State {
     pub(super) fn stall_cause(&self, now: Instant) -> Option<String> {
         let is_long_ago = |at| later(at, STALLED_AFTER) <= now;
         let is_quiet = self.running.last_start().is_none_or(is_long_ago);
+        let (running, turns_max) = (self.running.len(), self.turns_max());
+        // A tenant leaves a sixteenth of the concurrency to the others.
+        let reserve = if self.config.options.tenant.is_some() { turns_max.div_ceil(16) } else { 0 };
+        if running >= (turns_max - reserve).max(1)
+            && self.running.last_start().is_some_and(|at| later(at, HUNG_AFTER) <= now)
+        {
+            return Some(format!(
+                "the concurrency is used up by turns that have run for over {HUNG_AFTER:?} ({running}); if they hang, set a timeout"
+            ));
+        }
         // Retries and probes start turns without making room. But while ready turns start, a limit sets the pace.
-        if self.open_turns() >= self.admission.concurrency()
+        if self.open_turns() >= turns_max
             || self.admission.postponed_until().is_some_and(|until| now < until)
             || !is_quiet && self.has_startable_turns()
         {

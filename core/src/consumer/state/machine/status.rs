@@ -39,6 +39,8 @@ impl State {
         let blocked = owned.filter(|partition| self.is_blocked(*partition, now)).count();
         let redrives = self.dead_letters.blocked_redrives();
         let searched = self.crash_guard.as_ref().map_or(0, CrashGuard::searched_partitions);
+        let is_outage = self.outage(now).is_some();
+        let failing = self.no_success.failing_records(now).unwrap_or(0);
         let problems = [
             (
                 HealthProblem::NotPolled,
@@ -56,7 +58,8 @@ impl State {
                 self.seat.as_ref().is_some_and(|seat| seat.has_unread_partitions()),
             ),
             (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
-            (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
+            (HealthProblem::CircuitOpen, is_outage),
+            (HealthProblem::TurnsFailing { records: failing }, failing > 0 && !is_outage),
             (HealthProblem::blocked(blocked), blocked > 0),
             (HealthProblem::redrives_blocked(redrives), redrives > 0 && blocked == 0),
             (HealthProblem::CrashGuard { partitions: searched }, searched > 0),
@@ -102,7 +105,7 @@ impl State {
         };
         let usage = Usage {
             turns: self.open_turns(),
-            turns_max: self.admission.concurrency(),
+            turns_max: self.turns_max(),
             records: load.held.records,
             records_max: budget.records,
             bytes: load.held.bytes,
@@ -132,7 +135,7 @@ impl State {
             exactly_once,
             health,
             delay: self.config.options.delay,
-            circuit_error: self.admission.circuit_error().map(str::to_owned),
+            circuit_error: self.outage(now.0).map(str::to_owned),
             counters: self.summary(),
             usage,
             groups,

@@ -4,16 +4,12 @@ use std::time::Instant;
 
 use super::State;
 use crate::ErrorKind;
-use crate::consumer::attempt::{Ended, Running};
-use crate::consumer::state::admission::Blame;
+use crate::consumer::attempt::Ended;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{
-    CircuitFailure, ExtendedExecutor, Portion, Scope, TenantLimits, TenantStatus, Turn,
-};
-use crate::failure::Failure;
+use crate::executor::{ExtendedExecutor, Portion, Scope, TenantLimits, TenantStatus, Turn};
 use crate::observe::TurnEnd;
-use crate::types::{GroupCursor, GroupKey, Offset, Progress};
+use crate::types::{GroupKey, Progress};
 
 impl State {
     /// Returns whether anything changed.
@@ -108,45 +104,6 @@ impl State {
         {
             effects.circuits_closed.push(Some(closed));
         }
-    }
-
-    /// The tenant of a turn that has failed, and what the failure means to its circuit breaker.
-    pub(super) fn blame_tenant(
-        &mut self,
-        running: &Running,
-        offset: Offset,
-        (failure, error): (&Failure, &str),
-        now: Instant,
-    ) -> (Option<GroupKey>, Blame) {
-        let is_last = self.is_last_attempt(running, offset, now);
-        let Some(executor) = self.executor.extended_mut() else { return (None, Blame::Record) };
-        // Records without a key are counted one by one.
-        let group = running
-            .group
-            .as_ref()
-            .map_or_else(|| offset.get(), |key| GroupCursor::hash(Some(key.as_ref())));
-        let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
-        let (is_unavailable, is_common) = (failure.is_unavailable(), self.admission.do_many_fail());
-        let failure = CircuitFailure { evidence, is_unavailable, is_common, is_last, error };
-        let Some(failed) = executor.tenant_turn_failed(running.id, failure, now) else {
-            return (None, Blame::Record);
-        };
-        let blame = if !failed.is_open {
-            Blame::Record
-        } else if failed.was_open {
-            Blame::Outage
-        } else {
-            Blame::NewOutage
-        };
-        (Some(failed.tenant), blame)
-    }
-
-    /// Whether the record at `offset` would reach the policy if its failure counted.
-    fn is_last_attempt(&self, running: &Running, offset: Offset, now: Instant) -> bool {
-        let (retry, record) = (&self.config.options.retry, (running.claim, offset));
-        let attempt = if offset == running.offset { running.attempt } else { 1 };
-        attempt >= retry.attempts_max()
-            || retry.time_limit().is_some_and(|it| self.retries.is_out_of_time(record, it, now))
     }
 
     /// Tells the tenants whether the consumer's circuit breaker is open.

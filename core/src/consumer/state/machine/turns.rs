@@ -37,7 +37,7 @@ impl State {
             }
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
-                effects.wake_driver |= self.running.started(turn, now);
+                self.note_running(turn, now, effects);
                 #[cfg(feature = "metrics")]
                 if let Some(timings) = self.timings() {
                     timings.turn_started(turn, now);
@@ -68,8 +68,12 @@ impl State {
         let has_tenants = self.config.options.tenant.is_some();
         if has_tenants && let Some(executor) = self.executor.extended_mut() {
             executor.set_concurrency(self.admission.concurrency());
+            executor.cap_tenant(self.overload.tenant_cap());
         }
         while started.len() < room {
+            if self.running.len() + started.len() >= self.overload.turns_max() {
+                return true;
+            }
             match self.crash_guard_step(now, effects) {
                 Step::Take(_) => {}
                 Step::Start(turn) => {
@@ -146,6 +150,7 @@ impl State {
         !turn.is_redriven()
             && self.barriers.is_empty()
             && !self.admission.may_defer()
+            && !self.overload.is_limited()
             && self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle())
             && !self.config.checks_turns
     }
@@ -165,6 +170,8 @@ impl State {
         // An open circuit breaker would defer the turn before it could be given up.
         let turn = self.pass_outage(turn, now, effects)?;
         let turn = self.screen(turn)?;
+        let turn = self.pass_overload(turn, now, effects)?;
+        let turn = self.pass_last_crash(turn, now, effects)?;
         // A redrive that is paused or deferred must not wait in its tenant's queue.
         if self.waits_for_tenant(&turn, now) {
             return None;
@@ -223,7 +230,7 @@ impl State {
             self.close_outputs(&mut ended, now, effects);
         }
         let progressed = ended.verdict.terminal > 0;
-        self.running.ended(ended.id);
+        self.note_result(&ended, now, effects);
         if !self.seeks.ignores_turns() {
             self.end_turn_for_seeks(ended.id, effects);
         }

@@ -21,6 +21,21 @@ impl Chains {
         }
     }
 
+    /// Limits the running turns of one tenant, in place of the previous one.
+    pub(crate) fn cap_tenant(&mut self, cap: Option<(GroupKey, usize)>) {
+        let Some(tenants) = self.tenants.as_mut().filter(|it| it.cap != cap) else { return };
+        let before = std::mem::replace(&mut tenants.cap, cap.clone());
+        for (name, _) in before.iter().chain(&cap) {
+            tenants.reconfigure(Some(name));
+        }
+    }
+
+    /// The tenant of a turn that has started.
+    pub(crate) fn tenant_of_turn(&self, turn: TurnId) -> Option<&GroupKey> {
+        let tenants = self.tenants.as_ref()?;
+        Some(tenants.name(tenants.running.get(&turn)?.0))
+    }
+
     /// Sets this member's portion of the shared rates.
     pub(crate) fn set_portion(&mut self, portion: Portion, now: Instant) {
         let Some(tenants) = self.tenants_at(now) else { return };

@@ -25,11 +25,7 @@ impl Chains {
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
         tenant.circuit.failed(failure, rules, tenants.now);
-        let result = TenantFailure {
-            tenant: tenant.name.clone(),
-            was_open,
-            is_open: tenant.circuit.is_open(),
-        };
+        let result = TenantFailure { was_open, is_open: tenant.circuit.is_open() };
         tenants.update(id);
         Some(result)
     }

@@ -31,6 +31,8 @@ pub(super) struct Tenants {
     options: TenantOptions,
     paused: HashSet<GroupKey>,
     concurrency: usize,
+    /// A tenant whose turns time out, and how many it may run.
+    cap: Option<(GroupKey, usize)>,
     allotment: Allotment,
     /// The tenants that have chains or turns, or whose rate or circuit breaker still applies.
     ids: HashMap<GroupKey, u32>,
@@ -100,6 +102,7 @@ impl Tenants {
             options,
             paused: HashSet::new(),
             concurrency: usize::MAX,
+            cap: None,
             allotment: Allotment::default(),
             ids: HashMap::new(),
             all: Vec::new(),
@@ -361,7 +364,11 @@ impl Tenants {
     /// When the tenant may start a turn; `Nanos::MAX` if that depends on more than time.
     fn not_before(&self, tenant: &Tenant) -> Nanos {
         let Tenant { is_paused, share, circuit, ready, postponed_until, .. } = tenant;
-        if *is_paused || share.running() >= share.turns_max(self.concurrency) {
+        let is_capped = self
+            .cap
+            .as_ref()
+            .is_some_and(|(name, turns)| share.running() >= *turns && *name == tenant.name);
+        if *is_paused || is_capped || share.running() >= share.turns_max(self.concurrency) {
             return Nanos::MAX;
         }
         share.not_before().max(circuit.not_before(ready.has_untried())).max(*postponed_until)

@@ -1,12 +1,10 @@
 //! `--admin`: serves the health routes, the metrics and the web page of the consumer.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
-use super::http::Endpoint;
 use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
 use crate::output::info;
@@ -43,17 +41,10 @@ impl AdminArgs {
     }
 
     /// Serves until the result is dropped.
-    pub(super) fn serve(
-        &self,
-        handle: Handle,
-        endpoint: Option<Arc<Endpoint>>,
-    ) -> Result<Option<AdminServer>, CliError> {
+    pub(super) fn serve(&self, handle: Handle) -> Result<Option<AdminServer>, CliError> {
         let Some(address) = &self.admin else { return Ok(None) };
         let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| info(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
-        if let Some(endpoint) = endpoint {
-            admin = admin.ready_check(move || endpoint.check());
-        }
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }

@@ -45,7 +45,6 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         subscription: &args.subscription,
         timeout: config.turn_timeout,
         record_headers: config.record_headers.clone(),
-        tenant_separator: config.tenant_separator.clone(),
         threads: settings::workers(&config),
     })?;
     if push.is_some() || args.log_format == LogFormat::Json {
@@ -101,7 +100,7 @@ async fn consume(
     }
     let consumer = builder.build()?;
     let endpoint = push.as_ref().map(Push::endpoint);
-    let _server = args.admin.serve(consumer.handle(), endpoint.clone())?;
+    let _server = args.admin.serve(consumer.handle())?;
 
     let (handle, running, called) = (consumer.handle(), commands.clone(), endpoint.clone());
     let shut_down = move || {

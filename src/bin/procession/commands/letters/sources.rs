@@ -1,10 +1,11 @@
-//! Finds the letters that no consumer will redrive, because their source log was replaced.
+//! Finds the letters that no consumer will redrive, because their source log was replaced or restored.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use procession::location::{Location, PostgresUrl};
-use procession::{GroupLetters, Log};
+use procession::{Budget, GroupLetters, Log, Position, Want};
 
 use super::args::LetterLog;
 use crate::error::CliError;
@@ -19,7 +20,11 @@ pub(super) async fn redrivable(
     let sources: HashMap<_, _> = list.iter().map(|entry| (entry.origin.log, entry)).collect();
     let mut recreated = Vec::new();
     for (log, entry) in sources {
-        if is_recreated(at, entry).await {
+        let Some(found) = open_source(at, entry).await else { continue };
+        if found.info().uuid == log || found.former_uuid() == Some(log) {
+            refuse_if_restored(&*found, list.iter().filter(|it| it.origin.log == log).collect())
+                .await?;
+        } else {
             recreated.push(log);
         }
     }
@@ -41,15 +46,45 @@ pub(super) async fn redrivable(
     Ok((list, format!("; left out {left}")))
 }
 
-/// Whether another log has the source's name now. The dead-letter log shows that only once a consumer has run.
-async fn is_recreated(at: &LetterLog, entry: &GroupLetters) -> bool {
-    let Some(name) = &entry.source_name else { return false };
+/// The log that has the source's name now. The dead-letter log shows a change only once a consumer has run.
+async fn open_source(at: &LetterLog, entry: &GroupLetters) -> Option<Arc<dyn Log>> {
     // The source may be elsewhere, or closed to this user.
-    let Ok(found) = Readable::open(&beside(&at.location, name), &at.client).await else {
-        return false;
-    };
-    let (found, source) = (found.log(), entry.origin.log);
-    found.info().uuid != source && found.former_uuid() != Some(source)
+    Some(
+        Readable::open(&beside(&at.location, entry.source_name.as_ref()?), &at.client)
+            .await
+            .ok()?
+            .log(),
+    )
+}
+
+/// Fails if the source has gone back to before a failed record, because the consumer then stops.
+async fn refuse_if_restored(
+    source: &dyn Log,
+    mut groups: Vec<&GroupLetters>,
+) -> Result<(), CliError> {
+    let Ok(ends) = source.ends(Position::End).await else { return Ok(()) };
+    groups.sort_by_key(|it| it.head.stored.offset);
+    let newest: HashMap<_, _> =
+        groups.iter().map(|it| (it.origin.partition, &it.head.stored)).collect();
+    for (partition, letter) in newest {
+        let (from, max) = (letter.offset, Budget::new(1, 1));
+        let is_lost = ends.get(partition.get() as usize).is_some_and(|end| *end <= from) || {
+            let chunks =
+                source.read(&[Want { partition, from, max }], max).await.unwrap_or_default();
+            let mut records = chunks.iter().flat_map(|chunk| &chunk.records);
+            records.any(|it| {
+                it.offset == from && it.log_time.as_millis() != letter.log_time.as_millis()
+            })
+        };
+        if is_lost {
+            return Err(format!(
+                "cannot redrive: the source log was restored or truncated, and has lost the record at {partition}:{from}; \
+                 save the letters with `show`, run the consumer once with --abandon-letters, and send them again"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// The log of this name in the same file system, cluster or database as `log`.

@@ -1,5 +1,6 @@
 //! Opens connections to the endpoint. Proxy variables are ignored.
 
+use std::error::Error as StdError;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::error::CliError;
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
+/// Keepalive does not apply while sent data is unacknowledged, and Linux then waits for 15 minutes.
+#[cfg(target_os = "linux")]
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(45);
 
 #[cfg(feature = "http-tls")]
 type Transport = hyper_rustls::HttpsConnector<HttpConnector>;
@@ -38,6 +42,10 @@ impl Connector {
         tcp.set_keepalive(Some(KEEPALIVE_AFTER));
         tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
         tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
+        #[cfg(target_os = "linux")]
+        tcp.set_tcp_user_timeout(Some(ACKNOWLEDGED_WITHIN));
+        // It is divided among the addresses of a name, so that a silent one does not hide the others.
+        tcp.set_connect_timeout(Some(limit));
         let transport = transport(url, tcp).map_err(|e| format!("cannot use {url}: {e}"))?;
         Ok(Self { transport, limit })
     }
@@ -98,4 +106,14 @@ fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
         }
         false => Ok(tcp),
     }
+}
+
+/// The outer errors only name the layers of the client.
+pub(super) fn root_cause<'a>(
+    mut error: &'a (dyn StdError + 'static),
+) -> &'a (dyn StdError + 'static) {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error
 }

@@ -1,44 +1,42 @@
-//! Sends the requests, and follows whether the endpoint is up.
+//! Sends the requests, and turns their results into those of a handler.
 
 use std::error::Error as StdError;
 use std::io;
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::future::select;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
-use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::client::legacy;
 use procession::{BoxError, Failure, Turn};
-use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::connector::Connector;
+use super::connector::{Connector, root_cause};
 use super::credentials::Credentials;
 use super::event::Events;
-use super::outage::Outage;
+use super::pool::Pool;
 use super::response::{self, Answer, Meaning};
+use super::service::Service;
+use super::statuses::Statuses;
+use super::throttle::Throttle;
 use super::url::Url;
-use crate::commands::consume::config::tenant_of;
 use crate::error::CliError;
-use crate::output::{info, names, note};
+use crate::output::{names, note};
 
-/// A request that meets the server's close of an idle connection fails. Gunicorn closes after 2 s, Node.js after 5 s.
-const IDLE_MAX: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// While the endpoint is down.
-const CONNECT_EVERY: Duration = Duration::from_millis(200);
-const REPORT_EVERY: Duration = Duration::from_secs(30);
+/// A gateway that takes this long for a 502 or 504 has waited for the service.
+const GATEWAY_TIMEOUT_MIN: Duration = Duration::from_millis(900);
+/// How often a record that may crash the service checks whether another such request has ended.
+const SUSPECT_WAIT: Duration = Duration::from_millis(200);
 
 pub(crate) struct Endpoint {
     url: Url,
-    connector: Connector,
-    client: Client<Connector, Full<Bytes>>,
+    service: Arc<Service>,
+    pool: Pool,
+    statuses: Statuses,
     events: Events,
     credentials: Credentials,
     timeout: Option<Duration>,
@@ -46,15 +44,10 @@ pub(crate) struct Endpoint {
     serial: AtomicU64,
     /// Whether any request has succeeded, which proves that the URL is right.
     has_accepted: AtomicBool,
-    /// While it is set, one task tries to connect.
-    is_down: AtomicBool,
-    tenant_separator: Option<String>,
-    outage: Mutex<Outage>,
     has_warned_of_202: AtomicBool,
     cut_off: Throttle,
     waits: Throttle,
     is_shutting_down: AtomicBool,
-    shutdown: Notify,
     interrupted: AtomicUsize,
 }
 
@@ -64,45 +57,35 @@ impl Endpoint {
         events: Events,
         credentials: Credentials,
         timeout: Option<Duration>,
-        tenant_separator: Option<String>,
+        subscription: &str,
     ) -> Result<Self, CliError> {
         // An address that does not answer is an outage, so that must be known before the request times out.
         let connect_within = timeout.map_or(CONNECT_WITHIN, |it| CONNECT_WITHIN.min(it / 2));
         let connector = Connector::new(&url, connect_within)?;
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
-            .build(connector.clone());
         Ok(Self {
+            service: Arc::new(Service::new(url.clone(), connector.clone())),
+            pool: Pool::new(connector),
+            statuses: Statuses::new(subscription),
             events,
             url,
-            connector,
-            client,
             credentials,
             timeout,
             serial: AtomicU64::new(1),
             has_accepted: AtomicBool::new(false),
-            is_down: AtomicBool::new(true),
-            tenant_separator,
-            outage: Mutex::default(),
             has_warned_of_202: AtomicBool::new(false),
             cut_off: Throttle::default(),
             waits: Throttle::default(),
             is_shutting_down: AtomicBool::new(false),
-            shutdown: Notify::new(),
             interrupted: AtomicUsize::new(0),
         })
     }
 
-    /// Waits until the endpoint accepts connections. Returns false if a shutdown comes first.
-    pub(super) async fn start(self: Arc<Self>) -> bool {
-        select(pin!(Arc::clone(&self).wait_until_up()), pin!(self.shutdown.notified())).await;
-        !self.is_shutting_down.load(Relaxed)
+    pub(super) fn service(&self) -> Arc<Service> {
+        Arc::clone(&self.service)
     }
 
     pub(crate) fn begin_shutdown(&self) {
         self.is_shutting_down.store(true, Relaxed);
-        self.shutdown.notify_one();
     }
 
     /// How many requests a shutdown has abandoned.
@@ -110,47 +93,38 @@ impl Endpoint {
         self.interrupted.load(Relaxed)
     }
 
-    /// For readiness. With tenants, an outage opens only their breakers, which leaves the consumer ready.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if self.is_down.load(Relaxed) {
-            return Err("the endpoint does not accept connections".to_owned());
-        }
-        if self.outage().is_general(self.has_accepted.load(Relaxed)) {
-            return Err("the endpoint is unavailable".to_owned());
-        }
-        Ok(())
-    }
-
-    async fn wait_until_up(self: Arc<Self>) {
-        let reports = Throttle::default();
-        while let Err(error) = self.connector.connect(self.url.uri()).await {
-            reports.note(|| format!("waiting for {}: {}", self.url, root_cause(&*error)));
-            tokio::time::sleep(CONNECT_EVERY).await;
-        }
-        self.is_down.store(false, Relaxed);
-        info(&format!("{} accepts connections", self.url));
-    }
-
     pub(super) async fn post(self: Arc<Self>, turn: Turn) -> Result<(), Failure> {
-        let exchange = self.exchange(self.request(&turn)?);
+        let (record, started) = ((turn.partition(), turn.offset()), Instant::now());
+        if !self.service.crashes().start(record, started) {
+            return Err(Failure::postpone(SUSPECT_WAIT));
+        }
+        let exchange = self.exchange(self.request(&turn)?, started);
         let unanswered = Unanswered { endpoint: &self, turn: &turn };
         let answer = match self.timeout {
             Some(limit) => timeout(limit, exchange).await.map_err(|_| limit),
             None => Ok(exchange.await),
         };
         unanswered.dismiss();
+        let status = if let Ok(Ok(answer)) = &answer { Some(answer.status) } else { None };
+        self.statuses.count(status);
+        self.service.crashes().ended(record, status.is_some());
         match answer {
-            Ok(Ok(answer)) => self.judge(&answer, &turn),
+            Ok(Ok(answer)) => self.judge(&answer, &turn, started),
             Ok(Err(error)) => Err(self.failure_of(&*error, &turn)),
             Err(limit) => Err(Failure::transient(format!(
                 "{} did not answer within the timeout of {limit:?}",
                 self.url
-            ))),
+            ))
+            .timed_out()),
         }
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Answer, BoxError> {
-        Ok(response::read(self.client.request(request).await?).await?)
+    async fn exchange(
+        &self,
+        request: Request<Full<Bytes>>,
+        now: Instant,
+    ) -> Result<Answer, BoxError> {
+        Ok(response::read(self.pool.request(request, now).await?).await?)
     }
 
     fn request(&self, turn: &Turn) -> Result<Request<Full<Bytes>>, Failure> {
@@ -165,7 +139,7 @@ impl Endpoint {
         Ok(request)
     }
 
-    fn judge(&self, answer: &Answer, turn: &Turn) -> Result<(), Failure> {
+    fn judge(&self, answer: &Answer, turn: &Turn, started: Instant) -> Result<(), Failure> {
         let cause = || {
             let secrets = self.credentials.token().into_iter().chain(self.url.secrets());
             let described = response::describe(answer.status, &answer.body, secrets);
@@ -173,8 +147,9 @@ impl Endpoint {
         };
         match Meaning::of(answer, self.has_accepted.load(Relaxed)) {
             Meaning::Done => {
-                self.has_accepted.store(true, Relaxed);
-                *self.outage() = Outage::default();
+                if !self.has_accepted.swap(true, Relaxed) {
+                    self.service.set_outage(None);
+                }
                 self.warn_of_early_success(answer, turn);
                 Ok(())
             }
@@ -184,8 +159,14 @@ impl Endpoint {
                     .note(|| format!("key {key}: waiting for {delay:?}, because {}", cause()));
                 Err(Failure::postpone_tenant(delay))
             }
-            Meaning::Unavailable => Err(self.unavailable(cause(), turn)),
-            Meaning::Unreached => Err(self.unreached(cause(), turn)),
+            Meaning::Unavailable => Err(self.unavailable(cause())),
+            Meaning::Unreached
+                if answer.status != StatusCode::SERVICE_UNAVAILABLE
+                    && started.elapsed() >= GATEWAY_TIMEOUT_MIN =>
+            {
+                Err(Failure::transient(cause()).unanswered().timed_out())
+            }
+            Meaning::Unreached => Err(Failure::transient(cause()).unanswered()),
             Meaning::Transient if answer.status == StatusCode::CONFLICT => {
                 Err(Failure::transient(format!(
                     "{}; if the service keeps refusing the fencing token, a clock has gone back and the progress was \
@@ -213,34 +194,40 @@ impl Endpoint {
         }
     }
 
-    fn failure_of(self: &Arc<Self>, error: &(dyn StdError + 'static), turn: &Turn) -> Failure {
+    fn failure_of(&self, error: &(dyn StdError + 'static), turn: &Turn) -> Failure {
         let (url, cause) = (&self.url, root_cause(error));
-        let is_connect = error.downcast_ref().is_some_and(legacy::Error::is_connect);
-        if is_connect && !self.is_down.swap(true, Relaxed) {
-            tokio::spawn(Arc::clone(self).wait_until_up());
+        let kind = cause.downcast_ref().map(io::Error::kind);
+        if error.downcast_ref().is_some_and(legacy::Error::is_connect) {
+            self.service.refused();
+            return Failure::unavailable(format!("cannot connect to {url}: {cause}"));
         }
         // The server speaks another protocol, or has refused the TLS session after the handshake.
-        let is_foreign = cause.downcast_ref().is_some_and(hyper::Error::is_parse)
-            || cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::InvalidData);
-        match is_connect || is_foreign {
-            true => self.unavailable(format!("cannot connect to {url}: {cause}"), turn),
-            false => self.unreached(format!("the connection to {url} broke: {cause}"), turn),
+        if cause.downcast_ref().is_some_and(hyper::Error::is_parse)
+            || kind == Some(io::ErrorKind::InvalidData)
+        {
+            return self.unavailable(format!("cannot connect to {url}: {cause}"));
         }
+        let failure =
+            Failure::transient(format!("the connection to {url} broke: {cause}")).unanswered();
+        if kind == Some(io::ErrorKind::TimedOut) {
+            // The host is gone, or a large request has waited too long in the service's queue.
+            return failure.timed_out();
+        }
+        let (record, key) = ((turn.partition(), turn.offset()), names::of_group(turn.group()));
+        self.service.crashes().broke(record, key, Instant::now());
+        failure
     }
 
-    fn unreached(&self, cause: String, turn: &Turn) -> Failure {
-        let is_outage = self.outage().unreached(turn.group().cloned());
-        if is_outage { self.unavailable(cause, turn) } else { Failure::transient(cause) }
-    }
-
-    fn unavailable(&self, cause: String, turn: &Turn) -> Failure {
-        let parts = turn.group().zip(self.tenant_separator.as_deref());
-        self.outage().unavailable(parts.and_then(|(key, separator)| tenant_of(key, separator)));
+    /// Until a request has succeeded, the URL or the credentials may be wrong, so one tenant is enough for an outage.
+    fn unavailable(&self, cause: String) -> Failure {
+        if !self.has_accepted.load(Relaxed) {
+            self.service.set_outage(Some(cause.clone()));
+            // Another thread may have had the first success meanwhile.
+            if self.has_accepted.load(Relaxed) {
+                self.service.set_outage(None);
+            }
+        }
         Failure::unavailable(cause)
-    }
-
-    fn outage(&self) -> MutexGuard<'_, Outage> {
-        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -269,26 +256,4 @@ impl Drop for Unanswered<'_> {
             turn.offset()
         ));
     }
-}
-
-/// Prints at most one message per [`REPORT_EVERY`].
-#[derive(Default)]
-struct Throttle(Mutex<Option<Instant>>);
-
-impl Throttle {
-    fn note(&self, message: impl FnOnce() -> String) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
-            *last = Some(Instant::now());
-            note(&message());
-        }
-    }
-}
-
-/// The outer errors only name the layers of the client.
-fn root_cause<'a>(mut error: &'a (dyn StdError + 'static)) -> &'a (dyn StdError + 'static) {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error
 }

@@ -1,12 +1,16 @@
 //! `--http`: posts each record to an endpoint, and takes the response as the verdict.
 
 mod connector;
+mod crashes;
 mod credentials;
 mod endpoint;
 pub(super) mod epochs;
 mod event;
-mod outage;
+mod pool;
 mod response;
+mod service;
+mod statuses;
+mod throttle;
 mod url;
 
 use std::path::PathBuf;
@@ -18,7 +22,7 @@ use tokio::runtime::{self, Runtime};
 
 use self::credentials::Credentials;
 pub(super) use self::credentials::{SECRET_VARIABLE, TOKEN_VARIABLE};
-pub(super) use self::endpoint::Endpoint;
+use self::endpoint::Endpoint;
 use self::event::Events;
 use self::url::{Url, UrlParser};
 use crate::error::CliError;
@@ -28,7 +32,7 @@ use crate::error::CliError;
 pub(super) struct HttpArgs {
     /// POST each record to this URL as a CloudEvent, instead of printing it
     ///
-    /// The consumer joins its subscription once the endpoint accepts connections.
+    /// The consumer joins its subscription once the endpoint accepts connections, and leaves it after 30 s without one.
     #[arg(long, value_name = "URL", group = "handler", value_parser = UrlParser)]
     http: Option<Url>,
     /// Read a bearer token from this file instead of PROCESSION_HTTP_TOKEN
@@ -46,7 +50,6 @@ pub(super) struct HttpSettings<'a> {
     pub(super) timeout: Option<Duration>,
     /// The record headers to send; all if `None`.
     pub(super) record_headers: Option<Vec<String>>,
-    pub(super) tenant_separator: Option<String>,
     pub(super) threads: usize,
 }
 
@@ -54,12 +57,11 @@ impl HttpArgs {
     /// `None` without `--http`. Does not connect.
     pub(super) fn open(&self, settings: HttpSettings<'_>) -> Result<Option<Push>, CliError> {
         let Some(url) = self.http.clone() else { return Ok(None) };
-        let HttpSettings { subscription, timeout, record_headers, tenant_separator, threads } =
-            settings;
+        let HttpSettings { subscription, timeout, record_headers, threads } = settings;
         let credentials =
             Credentials::read(self.http_token_file.as_deref(), self.http_secret_file.as_deref())?;
         let events = Events::new(subscription, record_headers);
-        let endpoint = Endpoint::new(url, events, credentials, timeout, tenant_separator)?;
+        let endpoint = Endpoint::new(url, events, credentials, timeout, subscription)?;
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .enable_all()
@@ -85,14 +87,10 @@ impl Push {
         Arc::clone(&self.endpoint)
     }
 
-    /// Waits for the endpoint first: a member that cannot deliver would only take partitions from those that can.
     pub(super) async fn run(self, consumer: Consumer) -> Result<Summary, Error> {
         let Self { runtime, endpoint } = self;
-        let started = runtime.spawn(Arc::clone(&endpoint).start()).await;
-        let result = match started.expect("the task neither panics nor is aborted") {
-            true => consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await,
-            false => Ok(Summary::default()),
-        };
+        runtime.spawn(endpoint.service().watch(consumer.handle()));
+        let result = consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await;
         // A name lookup cannot be cancelled.
         runtime.shutdown_background();
         result

@@ -44,11 +44,11 @@ impl Meaning {
             503 if headers.contains_key(RETRY_AFTER) => {
                 Self::Wait(retry_after(headers, SystemTime::now()))
             }
-            ..=199 | 300..=399 | 401 | 403 | 405 | 410 => Self::Unavailable,
+            ..=199 | 300..=399 | 401 | 403 | 405 | 407 | 410 | 426 => Self::Unavailable,
             404 if !has_accepted => Self::Unavailable,
             400 if !has_accepted && asks_for_tls(body) => Self::Unavailable,
             502..=504 => Self::Unreached,
-            404 | 408 | 409 | 500.. => Self::Transient,
+            404 | 408 | 409 | 421 | 425 | 500.. => Self::Transient,
             400..=499 => Self::Permanent,
         }
     }

@@ -1,0 +1,160 @@
+//! Lowers the concurrency after timeouts, and raises it again with successes.
+//!
+//! A service usually keeps working on a call that has timed out, so each retry adds to its queue. The turns that
+//! succeeded while one timed out show how many it can finish in that time.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use crate::executor::TurnId;
+use crate::runtime::later;
+use crate::types::GroupKey;
+
+/// Close to the timeout, the limit grows this much more slowly, because passing it repeats every queued call.
+const SLOW_GROWTH: f64 = 16.0;
+/// The most groups, and tenants, that are remembered as timed out.
+const TIMED_OUT_MAX: usize = 100_000;
+
+#[derive(Default)]
+pub(super) struct Overload {
+    /// The latest start of a turn that has succeeded.
+    newest_success: Option<Instant>,
+    limit: Option<Box<Limit>>,
+}
+
+struct Limit {
+    turns: f64,
+    /// How long the latest turn that lowered it had run.
+    timeout: Duration,
+    /// While only one tenant has had timeouts, the limit applies to that alone.
+    tenant: Option<GroupKey>,
+    /// The hashes of the groups, and the tenants, that have timed out and not succeeded since.
+    groups: HashSet<u64>,
+    tenants: HashSet<GroupKey>,
+    /// Their running turns.
+    running: HashSet<TurnId>,
+}
+
+/// A turn that has timed out.
+#[derive(Clone, Copy)]
+pub(super) struct TimedOut<'a> {
+    pub(super) group: u64,
+    pub(super) tenant: Option<&'a GroupKey>,
+    pub(super) since: Instant,
+    /// The turns that have succeeded since then.
+    pub(super) successes: u64,
+    pub(super) is_alone: bool,
+}
+
+impl Overload {
+    #[inline]
+    pub(super) const fn is_limited(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    /// The most turns that the consumer may run.
+    #[inline]
+    pub(super) fn turns_max(&self) -> usize {
+        self.limit.as_ref().filter(|it| it.tenant.is_none()).map_or(usize::MAX, |it| it.places())
+    }
+
+    /// The most turns that one tenant may run.
+    pub(super) fn tenant_cap(&self) -> Option<(GroupKey, usize)> {
+        let limit = self.limit.as_ref()?;
+        Some((limit.tenant.clone()?, limit.places()))
+    }
+
+    /// How long a turn must wait, if the free place is the one for records that have not timed out.
+    pub(super) fn delay(&self, group: u64, tenant: Option<&GroupKey>) -> Option<Duration> {
+        let limit = self.limit.as_ref()?;
+        (limit.running.len() >= limit.turns as usize && limit.has_timed_out(group, tenant))
+            .then(|| (limit.timeout / 4).max(Duration::from_millis(1)))
+    }
+
+    pub(super) fn started(&mut self, turn: TurnId, group: u64, tenant: Option<&GroupKey>) {
+        if let Some(limit) = self.limit.as_mut().filter(|it| it.has_timed_out(group, tenant)) {
+            limit.running.insert(turn);
+        }
+    }
+
+    #[inline]
+    pub(super) fn ended(&mut self, turn: TurnId) {
+        if let Some(limit) = &mut self.limit {
+            limit.running.remove(&turn);
+        }
+    }
+
+    /// Returns the limit, if there was none before.
+    pub(super) fn timed_out(
+        &mut self,
+        turn: TimedOut<'_>,
+        concurrency: usize,
+        now: Instant,
+    ) -> Option<usize> {
+        let TimedOut { group, tenant, since, successes, is_alone } = turn;
+        let (timeout, turns) =
+            (now.saturating_duration_since(since), (successes as f64 / 2.0).max(1.0));
+        // If a turn that started clearly later has succeeded, this record is slow, and not the queue.
+        let was_queued = self.newest_success.is_none_or(|start| start <= later(since, timeout / 4));
+        let is_new = self.limit.is_none() && was_queued && !is_alone && turns < concurrency as f64;
+        if is_new {
+            let (groups, tenants, running) = Default::default();
+            self.limit = Some(Box::new(Limit {
+                turns,
+                timeout,
+                tenant: tenant.cloned(),
+                groups,
+                tenants,
+                running,
+            }));
+        }
+        let limit = self.limit.as_mut()?;
+        if was_queued {
+            (limit.turns, limit.timeout) = (limit.turns.min(turns), timeout);
+            limit.tenant.take_if(|only| Some(&*only) != tenant);
+        }
+        if limit.groups.len() < TIMED_OUT_MAX
+            && (limit.tenant.is_none() || limit.tenant.as_ref() == tenant)
+        {
+            limit.groups.insert(group);
+            limit.tenants.extend(tenant.cloned());
+        }
+        is_new.then_some(turns as usize)
+    }
+
+    /// A turn that ran `since` then has succeeded.
+    #[inline]
+    pub(super) fn succeeded(
+        &mut self,
+        (group, tenant): (impl FnOnce() -> u64, Option<&GroupKey>),
+        since: Instant,
+        concurrency: usize,
+        now: Instant,
+    ) {
+        self.newest_success = self.newest_success.max(Some(since));
+        let Some(limit) = &mut self.limit else { return };
+        limit.groups.remove(&group());
+        if let Some(tenant) = tenant {
+            limit.tenants.remove(tenant);
+        }
+        limit.turns += match now.saturating_duration_since(since).div_duration_f64(limit.timeout) {
+            0.25..0.75 => 1.0 / limit.turns,
+            0.75..1.25 => 1.0 / limit.turns / SLOW_GROWTH,
+            // It was quick, or so slow that the gateway's error cannot have been a timeout.
+            _ => 1.0,
+        };
+        self.limit.take_if(|limit| limit.turns >= concurrency as f64);
+    }
+}
+
+impl Limit {
+    /// One place is always left for records that have not timed out, or one hung key could stop all others.
+    fn places(&self) -> usize {
+        (self.turns as usize).max(self.running.len() + 1)
+    }
+
+    fn has_timed_out(&self, group: u64, tenant: Option<&GroupKey>) -> bool {
+        self.groups.contains(&group)
+            || self.tenant.is_none() && tenant.is_some_and(|it| self.tenants.contains(it))
+    }
+}

@@ -1,0 +1,454 @@
+//! Outages, bad records and overload, at any traffic and with any number of tenants.
+
+#![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use procession::{
+    CircuitBreaker, ConsumerBuilder, Failure, Handle, HealthProblem, Policy, Retry, Summary, Turn,
+    Warning,
+};
+use procession_memory::MemoryLog;
+
+use crate::common::{ms, run_during};
+use crate::support::{Virtual, fill};
+
+const TURN: Duration = Duration::from_millis(40);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MINUTE: Duration = Duration::from_secs(60);
+/// At high traffic, an incident has only this many records.
+const RECORDS_MAX: u32 = 1_500;
+
+/// An error of the handler's own, and a 502 as HTTP push reports it.
+const FAILURES: [fn() -> Failure; 2] =
+    [|| Failure::transient("500"), || Failure::transient("502").unanswered()];
+
+/// Runs a case for each number of tenants, at a record a minute to 1,000 a second.
+fn cross(case: impl Fn(&Shop)) {
+    for tenants in [0, 3, 300] {
+        for interval in [MINUTE, ms(5_000), ms(100), ms(1)] {
+            println!("{tenants} tenants, a record every {interval:?}");
+            case(&Shop::new(tenants, interval));
+        }
+    }
+}
+
+#[test]
+fn an_outage_parks_at_most_the_first_lone_key_and_is_reported() {
+    for failure in FAILURES {
+        cross(|shop| {
+            let is_down = Cell::new(false);
+            let service = async |_: &str| if is_down.get() { Err(failure()) } else { Ok(()) };
+            shop.run(shop.builder(), service, async |handle| {
+                shop.traffic(5 * shop.interval).await;
+                shop.world.sleep(ms(100)).await;
+                is_down.set(true);
+                shop.traffic(3 * MINUTE).await;
+                assert!(!handle.health().problems.is_empty());
+                shop.traffic(17 * MINUTE).await;
+                assert_eq!(handle.health().problems, [HealthProblem::CircuitOpen]);
+                assert!(handle.status().await.circuit_error.is_some());
+                is_down.set(false);
+                shop.world.sleep(MINUTE).await;
+                assert_eq!(handle.health().problems, []);
+            });
+            let is_lone = shop.interval == MINUTE && shop.tenants == 0;
+            assert_eq!(
+                (shop.parked().len(), shop.unfinished()),
+                (usize::from(is_lone), usize::from(is_lone))
+            );
+        });
+    }
+}
+
+#[test]
+fn an_outage_in_which_every_call_hangs_parks_nothing() {
+    cross(|shop| {
+        let service = async |_: &str| {
+            if shop.world.elapsed() < 20 * MINUTE {
+                shop.world.sleep(MINUTE).await;
+            }
+            Ok(())
+        };
+        shop.run(shop.builder(), service, async |handle| {
+            shop.traffic(20 * MINUTE).await;
+            assert!(!handle.health().ready);
+            shop.world.sleep(MINUTE).await;
+            assert_eq!(handle.health().problems, []);
+        });
+        assert_eq!(shop.unfinished(), 0, "{:?}", shop.parked());
+    });
+}
+
+#[test]
+fn nothing_is_parked_while_half_of_all_calls_fail() {
+    for failure in FAILURES {
+        cross(|shop| {
+            let random = RefCell::new(fastrand::Rng::with_seed(1));
+            let service =
+                async |_: &str| if random.borrow_mut().bool() { Err(failure()) } else { Ok(()) };
+            shop.run(shop.builder(), service, async |handle| {
+                shop.traffic(RECORDS_MAX * shop.interval).await;
+                shop.world.sleep(MINUTE).await;
+                assert_eq!(handle.health().problems, []);
+            });
+            assert_eq!(shop.unfinished(), 0, "{:?}", shop.parked());
+        });
+    }
+}
+
+#[test]
+fn bad_keys_are_parked_and_delay_no_others() {
+    for (failure, keys) in FAILURES.into_iter().flat_map(|it| [(it, 1), (it, 2), (it, 50)]) {
+        println!("{keys} keys, {:?}", failure());
+        cross(|shop| {
+            shop.expect_parked(keys, async || Err(failure()));
+            assert!(shop.slowest.get() < ms(5_000), "{:?}", shop.slowest);
+        });
+    }
+}
+
+#[test]
+fn hung_keys_are_parked_and_leave_a_place_to_the_others() {
+    for keys in [1, 2, 50] {
+        println!("{keys} keys");
+        cross(|shop| {
+            shop.expect_parked(keys, std::future::pending);
+            assert!(shop.slowest.get() < 2 * TIMEOUT, "{:?}", shop.slowest);
+        });
+    }
+}
+
+#[test]
+fn an_overloaded_service_finishes_its_backlog_at_about_its_capacity() {
+    for (workers, work, timeout) in
+        [(1, ms(1_500), MINUTE), (1, ms(250), ms(5_000)), (4, ms(1_000), TIMEOUT)]
+    {
+        for tenants in [0, 1, 3, 300] {
+            let (shop, records) =
+                (Shop::new(tenants, MINUTE), workers * 600_000 / work.as_millis() as usize);
+            let queue = Queue::new(&shop, workers, work);
+            let summary = shop.run(
+                shop.builder().turn_timeout(timeout),
+                async |_| queue.call().await,
+                async |handle| {
+                    shop.send("good", records).await;
+                    shop.world.sleep(2 * timeout).await;
+                    assert!(tenants == 1 || handle.status().await.usage.turns_max < 64);
+                    while shop.unfinished() > 0 && shop.world.elapsed() < 30 * MINUTE {
+                        shop.world.sleep(ms(1_000)).await;
+                    }
+                },
+            );
+            let (share, repeats) =
+                (600.0 / shop.world.elapsed().as_secs_f64(), summary.turns_failed as usize);
+            println!(
+                "{workers} x {work:?}, {tenants} tenants: {share:.2} of the capacity, {repeats} repeats of {records}"
+            );
+            assert!(share >= 0.8 && repeats <= 64 + records / 10);
+            assert!(shop.warned(|it| matches!(it, Warning::Overloaded { .. })) > 0);
+        }
+    }
+}
+
+#[test]
+fn a_burst_that_overloads_the_service_parks_nothing_at_any_traffic() {
+    cross(|shop| {
+        let queue = Queue::new(shop, 1, ms(250));
+        shop.run(
+            shop.builder(),
+            async |_| queue.call().await,
+            async |handle| {
+                shop.send("good", 150).await;
+                shop.traffic(10 * MINUTE).await;
+                assert_eq!((shop.unfinished(), handle.health().problems), (0, vec![]));
+            },
+        );
+    });
+}
+
+#[test]
+fn a_tenant_whose_calls_hang_does_not_limit_the_others() {
+    let shop = Shop::new(3, MINUTE);
+    let service = async |key: &str| {
+        if key.starts_with("hung") { std::future::pending().await } else { Ok(()) }
+    };
+    shop.run(shop.builder().drain_within(TURN), service, async |handle| {
+        fill(shop.log.clone(), (0..500).map(|n| (format!("hung/{n}"), String::new()))).await;
+        shop.world.sleep(5 * MINUTE).await;
+        assert!(handle.health().ready && handle.counts().turns_open <= 2);
+        shop.send("good", 50).await;
+        shop.world.sleep(2 * TURN).await;
+        assert_eq!(shop.unfinished(), 0);
+    });
+}
+
+#[test]
+fn a_record_that_crashes_the_service_is_parked() {
+    for retry in [Retry::default(), Retry::for_up_to(MINUTE)] {
+        cross(|shop| {
+            let (up_at, crashes) = (Cell::new(Duration::ZERO), Cell::new(0));
+            let service = async |key: &str| {
+                if shop.world.elapsed() < up_at.get() {
+                    return Err(Failure::unavailable("connection refused"));
+                }
+                if key.contains("bad") {
+                    up_at.set(shop.world.elapsed() + ms(3_000));
+                    crashes.set(crashes.get() + 1);
+                    return Err(Failure::transient("the connection broke").unanswered());
+                }
+                Ok(())
+            };
+            shop.run(shop.builder().retry(retry.clone()), service, async |handle| {
+                shop.send("bad", 1).await;
+                shop.traffic(5 * MINUTE).await;
+                assert_eq!(handle.health().problems, []);
+            });
+            println!("{} crashes", crashes.get());
+            assert_eq!((shop.parked().len(), shop.unfinished()), (1, 1));
+            assert!(crashes.get() <= 20);
+        });
+    }
+}
+
+#[test]
+fn two_bad_keys_on_a_quiet_log_wait_for_15_minutes() {
+    for tenants in [0, 1, 3] {
+        let shop = Shop::new(tenants, MINUTE);
+        shop.run(
+            shop.builder(),
+            async |_| Err(Failure::transient("500")),
+            async |handle| {
+                shop.send("bad", 2).await;
+                shop.world.sleep(15 * MINUTE).await;
+                assert!(shop.parked().is_empty() && handle.health().ready);
+                shop.world.sleep(MINUTE).await;
+                assert_eq!(shop.parked().len(), 2);
+            },
+        );
+    }
+}
+
+#[test]
+fn health_says_when_every_record_is_rejected() {
+    cross(|shop| {
+        let is_broken = Cell::new(true);
+        let service =
+            async |_: &str| if is_broken.get() { Err(Failure::permanent("422")) } else { Ok(()) };
+        shop.run(shop.builder(), service, async |handle| {
+            shop.traffic(3 * MINUTE).await;
+            let health = handle.health();
+            assert!(
+                matches!(health.problems[..], [HealthProblem::TurnsFailing { .. }]),
+                "{health:?}"
+            );
+            is_broken.set(false);
+            shop.send("good", 1).await;
+            shop.world.sleep(ms(1_000)).await;
+            assert_eq!(handle.health().problems, []);
+        });
+    });
+}
+
+#[test]
+fn a_long_wait_for_a_rate_limit_is_reported_each_time_that_it_doubles() {
+    for tenants in [0, 1] {
+        let shop = Shop::new(tenants, MINUTE);
+        shop.run(
+            shop.builder(),
+            async |_| Err(Failure::postpone_tenant(MINUTE)),
+            async |_| {
+                shop.send("good", 3).await;
+                shop.world.sleep(100 * MINUTE).await;
+            },
+        );
+        assert_eq!(shop.warned(|it| matches!(it, Warning::KeepsWaiting { .. })), 3);
+    }
+}
+
+#[test]
+fn health_says_when_all_turns_hang_and_one_can_be_cancelled() {
+    for tenants in [0, 1] {
+        let shop = Shop::new(tenants, MINUTE);
+        let service = async |_: &str| {
+            if shop.world.elapsed() < MINUTE { std::future::pending().await } else { Ok(()) }
+        };
+        shop.run(shop.builder().turn_timeout(60 * MINUTE), service, async |handle| {
+            shop.send("good", 100).await;
+            shop.world.sleep(2 * MINUTE).await;
+            let health = handle.health();
+            assert!(matches!(&health.problems[..], [HealthProblem::Stalled { cause, .. }] if cause.contains("timeout")), "{health:?}");
+            let (key, hung) = (handle.status().await.slowest.remove(0).key.unwrap(), handle.counts().turns_open);
+            assert_eq!(handle.extension().cancel_turns(&key).len(), 1);
+            shop.world.sleep(TIMEOUT).await;
+            assert_eq!((shop.unfinished(), handle.counts().turns_failed), (hung - 1, 0));
+        });
+    }
+}
+
+#[test]
+fn a_member_that_stays_out_for_a_while_keeps_its_pauses_and_repeats_nothing() {
+    let shop = Shop::new(0, ms(10));
+    let summary = shop.run(
+        shop.builder(),
+        async |_| Ok(()),
+        async |handle| {
+            handle.pause_group("t0/good-0");
+            shop.traffic(ms(1_000)).await;
+            handle.extension().set_stays_out(true);
+            shop.world.sleep(ms(1_000)).await;
+            shop.traffic(ms(1_000)).await;
+            assert!(
+                handle.partitions().is_empty() && handle.health().live && !handle.health().ready
+            );
+            assert_eq!(shop.unfinished(), 101);
+            handle.extension().set_stays_out(false);
+            shop.world.sleep(ms(1_000)).await;
+            assert_eq!((shop.unfinished(), handle.health().problems), (1, vec![]));
+            handle.extension().set_stays_out(true);
+            shop.world.sleep(ms(1_000)).await;
+        },
+    );
+    assert_eq!(summary.records_done, 199);
+}
+
+/// Sends one record for each key, to its tenants in rotation.
+struct Shop {
+    world: Virtual,
+    log: MemoryLog,
+    tenants: usize,
+    interval: Duration,
+    sent: Cell<usize>,
+    /// When each unfinished record was sent.
+    waiting: RefCell<HashMap<String, Duration>>,
+    slowest: Cell<Duration>,
+    warnings: Arc<Mutex<Vec<Warning>>>,
+}
+
+impl Shop {
+    fn new(tenants: usize, interval: Duration) -> Self {
+        let (sent, waiting, slowest, warnings) = Default::default();
+        Self {
+            world: Virtual::new(),
+            log: MemoryLog::new(2),
+            tenants,
+            interval,
+            sent,
+            waiting,
+            slowest,
+            warnings,
+        }
+    }
+
+    /// With the concurrency of HTTP push.
+    fn builder(&self) -> ConsumerBuilder {
+        let warnings = Arc::clone(&self.warnings);
+        let builder =
+            (self.log.subscribe("test").runtime(self.world.clone()).seed(1).concurrency(64))
+                .circuit_breaker(CircuitBreaker::default())
+                .turn_timeout(TIMEOUT)
+                .on_exhausted(Policy::park(MemoryLog::new(1)))
+                .on_warning(move |it| warnings.lock().unwrap().push(it.clone()));
+        match self.tenants {
+            0 => builder,
+            _ => builder
+                .tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.to_owned().into())),
+        }
+    }
+
+    fn run(
+        &self,
+        builder: ConsumerBuilder,
+        service: impl AsyncFn(&str) -> Result<(), Failure>,
+        script: impl AsyncFnOnce(&Handle),
+    ) -> Summary {
+        let handler = async |turn: Turn| {
+            let key = turn.group().unwrap().to_string();
+            self.world.sleep(TURN).await;
+            service(&key).await?;
+            let sent_at = self.waiting.borrow_mut().remove(&key).expect("it runs once");
+            self.slowest.set(self.slowest.get().max(self.world.elapsed() - sent_at));
+            Ok(())
+        };
+        let summary = run_during(&self.world, builder, handler, script);
+        assert_eq!(summary.turns_panicked, 0);
+        summary
+    }
+
+    async fn send(&self, kind: &str, count: usize) {
+        let first = self.sent.replace(self.sent.get() + count);
+        let keys =
+            (first..first + count).map(|n| format!("t{}/{kind}-{n}", n % self.tenants.max(1)));
+        self.waiting.borrow_mut().extend(keys.clone().map(|key| (key, self.world.elapsed())));
+        fill(self.log.clone(), keys.map(|key| (key, String::new()))).await;
+    }
+
+    async fn traffic(&self, time: Duration) {
+        let records = RECORDS_MAX.min((time.as_millis() / self.interval.as_millis()) as u32);
+        for _ in 0..records {
+            self.send("good", 1).await;
+            self.world.sleep(self.interval).await;
+        }
+        self.world.sleep(time - records * self.interval).await;
+    }
+
+    /// Sends bad keys together, and good ones until those are parked.
+    fn expect_parked(&self, keys: usize, fail: impl AsyncFn() -> Result<(), Failure>) {
+        let service = async |key: &str| if key.contains("bad") { fail().await } else { Ok(()) };
+        self.run(self.builder(), service, async |handle| {
+            self.send("bad", keys).await;
+            while handle.counts().records_parked < keys as u64 {
+                assert!(self.world.elapsed() < 90 * MINUTE, "{:?}", self.parked());
+                self.traffic(self.interval.max(ms(100))).await;
+                if self.sent.get() > RECORDS_MAX as usize {
+                    self.world.sleep(TIMEOUT).await;
+                }
+            }
+            println!("parked after {:?}", self.world.elapsed());
+            self.world.sleep(ms(1_000)).await;
+            assert_eq!(handle.health().problems, []);
+        });
+        assert!(self.parked().iter().all(|key| key.contains("bad")));
+        assert_eq!(self.unfinished(), keys);
+    }
+
+    fn unfinished(&self) -> usize {
+        self.waiting.borrow().len()
+    }
+
+    fn parked(&self) -> BTreeSet<String> {
+        let key = |it: &Warning| match it {
+            Warning::Failed { group, .. } => group.as_ref().map(ToString::to_string),
+            _ => None,
+        };
+        self.warnings.lock().unwrap().iter().filter_map(key).collect()
+    }
+
+    fn warned(&self, is_wanted: impl Fn(&Warning) -> bool) -> usize {
+        self.warnings.lock().unwrap().iter().filter(|it| is_wanted(it)).count()
+    }
+}
+
+/// A service that handles its calls in order, also those that were abandoned.
+struct Queue {
+    world: Virtual,
+    work: Duration,
+    free_at: RefCell<Vec<Duration>>,
+}
+
+impl Queue {
+    fn new(shop: &Shop, workers: usize, work: Duration) -> Self {
+        Self { world: shop.world.clone(), work, free_at: vec![Duration::ZERO; workers].into() }
+    }
+
+    async fn call(&self) -> Result<(), Failure> {
+        let now = self.world.elapsed();
+        let end = self.free_at.borrow_mut().remove(0).max(now) + self.work;
+        self.free_at.borrow_mut().push(end);
+        self.world.sleep(end - now).await;
+        Ok(())
+    }
+}
