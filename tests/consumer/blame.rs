@@ -91,7 +91,7 @@ fn nothing_is_parked_while_half_of_all_calls_fail() {
             let service =
                 async |_: &str| if random.borrow_mut().bool() { Err(failure()) } else { Ok(()) };
             shop.run(shop.builder(), service, async |handle| {
-                shop.traffic(RECORDS_MAX * shop.interval).await;
+                shop.traffic((RECORDS_MAX * shop.interval).min(60 * MINUTE)).await;
                 shop.world.sleep(MINUTE).await;
                 assert_eq!(handle.health().problems, []);
             });

@@ -1,6 +1,6 @@
 //! What kills and crashes cost the keys that did not cause them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::pin;
@@ -28,6 +28,8 @@ struct Site {
     parked: MemoryLog,
     progress_bytes_max: Option<usize>,
     retry: Retry,
+    /// The process exits at every record.
+    is_down: Cell<bool>,
     /// The keys whose handler has returned.
     done: RefCell<BTreeSet<String>>,
 }
@@ -40,6 +42,7 @@ impl Site {
             parked,
             progress_bytes_max,
             retry: Retry::exponential(),
+            is_down: Cell::new(false),
             done: RefCell::default(),
         }
     }
@@ -82,7 +85,7 @@ impl Site {
                 "late_crash" => world.sleep(30 * SECOND).await,
                 _ => world.sleep(ms(1)).await,
             }
-            if kind.ends_with("crash") {
+            if kind.ends_with("crash") || self.is_down.get() {
                 crash.unbounded_send(()).unwrap();
                 pending::<()>().await;
             }
@@ -163,6 +166,19 @@ fn healthy_keys_do_not_wait_for_each_hung_suspect_whatever_the_attempts() {
         assert_eq!(done, [5, 20, 10_000], "{attempts} attempts");
         assert_eq!(site.parked_keys(), ["crash-0"], "{attempts} attempts");
     }
+}
+
+#[test]
+fn a_process_that_exits_during_an_outage_parks_nothing_while_other_keys_can_run() {
+    let site = Site::new(2, None);
+    site.send("good", 20);
+    site.is_down.set(true);
+    for _ in 0..100 {
+        assert!(site.run(async |it, _| it.sleep(600 * SECOND).await).is_none());
+    }
+    site.is_down.set(false);
+    site.kill_after(10 * SECOND);
+    assert_eq!((site.done("good"), site.parked_keys()), (20, vec![]));
 }
 
 #[test]

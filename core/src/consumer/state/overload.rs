@@ -24,12 +24,14 @@ pub(super) struct Overload {
 
 struct Limit {
     turns: f64,
+    since: Instant,
     /// How long the latest turn that lowered it had run.
     timeout: Duration,
     /// While only one tenant has had timeouts, the limit applies to that alone.
     tenant: Option<GroupKey>,
-    /// The hashes of the groups, and the tenants, that have timed out and not succeeded since.
+    /// The hashes of the groups that have timed out and not succeeded since.
     groups: HashSet<u64>,
+    /// The same for tenants, if a new record of theirs has timed out under this limit.
     tenants: HashSet<GroupKey>,
     /// Their running turns.
     running: HashSet<TurnId>,
@@ -100,6 +102,7 @@ impl Overload {
         if is_new {
             let (groups, tenants, running) = Default::default();
             self.limit = Some(Box::new(Limit {
+                since: now,
                 turns,
                 timeout,
                 tenant: tenant.cloned(),
@@ -115,8 +118,9 @@ impl Overload {
         }
         if limit.groups.len() < TIMED_OUT_MAX
             && (limit.tenant.is_none() || limit.tenant.as_ref() == tenant)
+            && limit.groups.insert(group)
+            && since >= limit.since
         {
-            limit.groups.insert(group);
             limit.tenants.extend(tenant.cloned());
         }
         is_new.then_some(turns as usize)

@@ -30,6 +30,8 @@ pub(crate) struct RunningTurns {
 /// What had happened when a turn started.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stamp {
+    /// Its record had not failed.
+    pub(super) is_first: bool,
     pub(super) successes: u64,
     /// These two are set only with a circuit breaker.
     pub(super) failures: u64,
@@ -39,8 +41,6 @@ pub(super) struct Stamp {
 pub(super) struct Started {
     pub(super) since: Instant,
     pub(super) stamp: Stamp,
-    /// It is neither a retry nor a redrive.
-    pub(super) is_first: bool,
     /// An operator wants it dropped.
     is_cancelled: bool,
     partition: PartitionId,
@@ -54,11 +54,9 @@ impl RunningTurns {
     #[inline]
     pub(super) fn started(&mut self, turn: &Turn, stamp: Stamp, since: Instant) -> bool {
         let (partition, offset, group) = (turn.partition(), turn.offset(), turn.group().cloned());
-        let is_first = turn.attempt() == 1 && !turn.is_redriven();
         let started = Started {
             since,
             stamp,
-            is_first,
             is_cancelled: false,
             partition,
             offset,

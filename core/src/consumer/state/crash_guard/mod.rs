@@ -287,10 +287,14 @@ impl<T> CrashGuard<T> {
         let due = match self.suspects.advance(now, others, is_durable, enter) {
             Advance::Start(suspect) => return self.start(suspect, now),
             Advance::Commit { cleared } => {
-                if let Some(marked) = cleared.and_then(|id| self.running.remove(&id))
-                    && let Some(guarded) = find(&mut self.claims, marked.claim)
+                // A suspect's last crash does not count against the turns that it has let run first.
+                let clears_all = self.yields_since.is_some() && self.suspects.is_at_last_attempt();
+                for (_, marked) in
+                    self.running.extract_if(|id, _| clears_all || cleared == Some(*id))
                 {
-                    guarded.unmark(marked.offset);
+                    if let Some(guarded) = find(&mut self.claims, marked.claim) {
+                        guarded.unmark(marked.offset);
+                    }
                 }
                 return Step::Commit;
             }

@@ -106,6 +106,11 @@ impl<T> Suspects<T> {
         )
     }
 
+    /// Whether one more crash would send the chosen one to the policy.
+    pub(super) const fn is_at_last_attempt(&self) -> bool {
+        matches!(self.phase, Phase::Marking { crashes, .. } if crashes == self.crashes_max - 1)
+    }
+
     /// Whether no other turn may be marked or start.
     pub(super) const fn excludes(&self) -> bool {
         matches!(self.exclusion, Exclusion::Until(_)) && !self.is_idle()

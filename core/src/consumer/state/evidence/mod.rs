@@ -123,6 +123,7 @@ impl Evidence {
             let tenant = record.tenant.as_ref().and_then(|name| self.tenants.get(name));
             record.own.started(tenant.map_or(&self.all, |it| &it.0));
             record.all.started(&self.all);
+            stamp.is_first = false;
         }
     }
 
@@ -134,7 +135,8 @@ impl Evidence {
         tenant: Option<&GroupKey>,
     ) {
         let record = if self.records.is_empty() { None } else { self.records.remove(&group()) };
-        let failed_in = record.and_then(|it| it.failed_in);
+        // A failure that an outage has followed was not random.
+        let failed_in = record.and_then(|it| it.failed_in).filter(|it| *it > self.last_unavailable);
         self.all.succeeded(stamp.failures, failed_in);
         if let Some((history, _)) = tenant.and_then(|name| self.tenants.get_mut(name)) {
             history.succeeded(stamp.failures, failed_in);
@@ -148,10 +150,13 @@ impl Evidence {
         let mut record =
             self.records.remove(&group).unwrap_or_else(|| Failing::new(failed, self.failures, now));
         let is_unanswered = failure.symptoms().is_unanswered;
-        // The dependency was down after this record's last call, and no other call has lost its connection.
+        let is_suspect = record.blamed.is_some()
+            || self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::One(group));
+        // The dependency went down after this record's last call, and has dropped the next one too.
         let breaks_again = is_unanswered
-            && std::mem::replace(&mut record.last_unanswered, self.failures) < self.last_unavailable
-            && self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::One(group));
+            && std::mem::replace(&mut record.last_unanswered, self.failures)
+                < self.last_unavailable
+            && is_suspect;
         if failure.is_unavailable() {
             self.last_unavailable = self.failures;
         }

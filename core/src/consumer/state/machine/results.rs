@@ -45,7 +45,8 @@ impl State {
     /// The turn goes to a handler.
     #[inline]
     pub(super) fn note_running(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
-        let mut stamp = Stamp { successes: self.summary.turns_done, ..Stamp::default() };
+        let is_first = turn.attempt() == 1 && !turn.is_redriven();
+        let mut stamp = Stamp { is_first, successes: self.summary.turns_done, ..Stamp::default() };
         if let Some(evidence) = &mut self.evidence {
             evidence.started(&mut stamp, || hash_of(turn));
         }
@@ -76,7 +77,7 @@ impl State {
         if ended.end != TurnEnd::Done {
             let is_attempt = ended.exhausted.is_some()
                 || matches!(ended.verdict.rest, Rest::Again { counted: true, .. });
-            if turn.is_first && is_attempt {
+            if turn.stamp.is_first && is_attempt {
                 self.no_success.first_attempt_failed(now);
             }
         } else if let Some(evidence) = &mut self.evidence {
