@@ -73,6 +73,13 @@ impl KafkaOptions {
         }
     }
 
+    /// Replaces the topic. Use it on a clone to connect to another topic with the same settings and the same
+    /// [token](Self::oauth_token).
+    pub fn topic(mut self, topic: impl Into<String>) -> Self {
+        self.topic = topic.into();
+        self
+    }
+
     /// Sets a librdkafka property, such as `security.protocol`, `client.rack` or `fetch.min.bytes`,
     /// for every client of this log. Reads outside a consumer group choose their own `fetch.wait.max.ms` and
     /// `fetch.min.bytes`.

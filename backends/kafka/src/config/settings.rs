@@ -159,6 +159,13 @@ impl Settings {
         if self.tokens.is_some() {
             config.set("security.protocol", "SASL_SSL").set("sasl.mechanism", "OAUTHBEARER");
         }
+        // A bundled OpenSSL looks for root certificates only in /usr/local/ssl, or where these variables say.
+        if cfg!(all(unix, feature = "ssl-vendored"))
+            && self.get("ssl.ca.pem").is_none()
+            && ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| std::env::var_os(name).is_none())
+        {
+            config.set("ssl.ca.location", "probe");
+        }
         // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`. Producers set their own.
         let fetch_bytes = self.get("fetch.max.bytes").and_then(|bytes| bytes.parse::<u32>().ok());
         if fetch_bytes.is_some_and(|bytes| bytes < 1_000_000) {

@@ -28,6 +28,7 @@ use super::ffi::{array, logged, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::responses::{Responses, watch};
+use super::throttle::Throttle;
 use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
@@ -69,6 +70,7 @@ struct MemberContext {
     recreated: OnceLock<String>,
     rebootstrap: Rebootstrap,
     responses: Arc<Responses>,
+    throttle: Throttle,
     tokens: Option<Arc<Tokens>>,
 }
 
@@ -112,6 +114,7 @@ impl GroupClient {
             bindings::rd_kafka_conf_set_rebalance_cb(native.ptr(), Some(rebalance));
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
             bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
+            bindings::rd_kafka_conf_set_throttle_cb(native.ptr(), Some(on_throttle));
         }
         let context = MemberContext {
             is_debugging,
@@ -183,6 +186,11 @@ impl GroupClient {
     /// topic id, so this is set before the first record of the new topic arrives.
     pub(crate) fn recreated_topic(&self) -> Option<&str> {
         self.client.context().recreated.get().map(String::as_str)
+    }
+
+    /// Whether a broker has recently delayed it because of a quota.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.client.context().throttle.is_recent(Instant::now())
     }
 
     /// Whether it has a `group.instance.id`.
@@ -514,6 +522,23 @@ unsafe extern "C" fn on_log(
 fn recreated_in(line: &str) -> Option<&str> {
     let (before, ids) = line.split_once(CHANGED_ID)?;
     before.rsplit(' ').next().filter(|_| !ids.contains("AAAAAAAAAAAAAAAAAAAAAA"))
+}
+
+/// The throttle callback.
+unsafe extern "C" fn on_throttle(
+    _client: *mut bindings::rd_kafka_t,
+    _name: *const c_char,
+    broker: i32,
+    delay_ms: c_int,
+    context: *mut c_void,
+) {
+    let delay = Duration::from_millis(delay_ms.try_into().unwrap_or(0));
+    // SAFETY: librdkafka calls this with the client's context.
+    if unsafe { &*context.cast::<MemberContext>() }.throttle.note(delay, Instant::now()) {
+        tracing::warn!(target: "procession::kafka",
+            "broker {broker} delays this member for {delay:?}, because it exceeds a quota; to read faster, raise the \
+             `consumer_byte_rate` or `request_percentage` of its user or client id");
+    }
 }
 
 /// The statistics callback.

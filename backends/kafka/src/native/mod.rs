@@ -22,6 +22,7 @@ mod producer;
 mod queue;
 mod rebootstrap;
 mod responses;
+mod throttle;
 mod topics;
 mod transactions;
 

@@ -200,7 +200,7 @@ impl Fetcher {
                 let hint = last_error.unwrap_or_else(|| {
                     match self.longer_wait() {
                         Some(_) => "no broker responded within `connect_within`",
-                        None => "the brokers send no records; for slow tiered storage, raise `fetch.wait.max.ms` above 5000",
+                        None => "the brokers send no records; check the fetch quota, or for slow tiered storage, raise `fetch.wait.max.ms` above 5000",
                     }
                     .to_owned()
                 });

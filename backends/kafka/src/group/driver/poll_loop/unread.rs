@@ -24,8 +24,9 @@ impl PollLoop {
         if now < self.starvation.sample_at() {
             return;
         }
-        // librdkafka may fetch nothing during a rebalance.
-        let is_steady = self.assignment.is_steady();
+        // librdkafka may fetch nothing during a rebalance. It reports a quota itself, under which a lookup would time
+        // out and a new client would not help.
+        let is_steady = self.assignment.is_steady() && !self.client.is_throttled();
         let positions = self.buffers.unpaused().filter(|_| is_steady);
         let Stalled { suspected, starved } = self.starvation.sample(positions, now);
         if !starved.is_empty() {
