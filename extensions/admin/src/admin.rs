@@ -5,10 +5,11 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
 use axum::{Extension, Router};
-use procession_core::{Error, ErrorKind, Handle};
+use procession_core::{Error, ErrorKind, GroupKey, Handle};
 
 use crate::access::Access;
 use crate::api::outbox::Tables;
+use crate::cli_hooks::CliHooks;
 use crate::consumers::Consumers;
 use crate::health::ReadyChecks;
 use crate::peers::Forwarder;
@@ -39,6 +40,7 @@ pub struct Admin {
     token: Option<String>,
     hosts: Vec<String>,
     peers: Vec<String>,
+    cli_hooks: CliHooks,
     open_reads: bool,
     render: Option<Render>,
     on_action: Option<OnAction>,
@@ -149,6 +151,17 @@ impl Admin {
         self
     }
 
+    /// Publishes the key format, and says which idle tenants exist. It is for the CLI, and is not stable.
+    #[doc(hidden)]
+    pub fn cli_hooks(
+        mut self,
+        key_format: Option<String>,
+        has_seen_tenant: fn(&GroupKey) -> bool,
+    ) -> Self {
+        self.cli_hooks = CliHooks { key_format, seen_tenants: Some(has_seen_tenant) };
+        self
+    }
+
     /// Lets the [`router`](Self::router) serve reads without the token. Use it if your application listens
     /// only on loopback, or authenticates these requests itself. It has no effect on [`serve`](Self::serve).
     pub const fn open_reads(mut self) -> Self {
@@ -252,6 +265,7 @@ impl Admin {
     fn routes(self, forwarder: &Arc<Forwarder>, access: Access) -> Router {
         let render = self.render.or_else(prometheus::default_render);
         routes::router(forwarder, self.tables, access, render, self.on_action)
+            .layer(Extension(self.cli_hooks))
             .layer(Extension(self.ready_checks))
     }
 }

@@ -48,7 +48,8 @@
 //! - `/api/tenant` takes `tenant` (or `tenant_hex`), and returns its status in all replicas, its
 //!   `stored_limits` and the totals of its `letters`. `known` is false if it has no records, dead letters,
 //!   pause or limits of its own. Any request with a `tenant` gets a 400 if the consumer has none.
-//! - `/api/dead-letters` takes `limit` (default 100), `key` and `tenant`. It returns the `groups` that
+//! - `/api/key-format` returns the `key_format` of `procession consume`, which `procession admin` then uses.
+//! - `/api/dead-letters` takes `limit` (default 100), `key`, `log` and `tenant`. It returns the `groups` that
 //!   have dead letters, parked ones first, their `total` and their `dead_letters`. `tenants` has
 //!   these counts for up to 100 tenants, whatever the request selects. It reads the whole dead-letter log.
 //!
@@ -66,7 +67,7 @@
 //! - `/api/release` takes `key`, retries a blocked group, and returns `changed`. With
 //!   `reorder=true`, the newer records of a parked or cascading group overtake its dead letters.
 //! - `/api/redrive` and `/api/discard` take `key`, `tenant`, `keyless=true` or `all=true`, and
-//!   optionally `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
+//!   optionally `log` and `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
 //!   and the partition's owner then carries it out. Records that are sent after a discard or
 //!   release run. With `key` and `newest=true`, a redrive runs only the newest letter, and returns
 //!   how many it `dropped`.
@@ -119,6 +120,7 @@
 mod access;
 mod admin;
 mod api;
+mod cli_hooks;
 mod consumers;
 mod health;
 mod letters;

@@ -20,7 +20,7 @@ use crate::api::{actions, controls, outbox, reads, seek};
 use crate::peers::{self, Forwarder};
 use crate::prometheus::{self, Render};
 use crate::refusal::Refusal;
-use crate::{health, page};
+use crate::{cli_hooks, health, page};
 
 pub(crate) type OnAction = Arc<dyn Fn(&str) + Send + Sync>;
 
@@ -44,6 +44,7 @@ pub(crate) fn router(
         .route("/api/tenant", get(reads::tenant))
         .route("/api/dead-letters", get(reads::dead_letters))
         .route_layer(forward.clone())
+        .route("/api/key-format", get(cli_hooks::key_format))
         .route("/api/pauses", get(peers::list_pauses))
         .route("/metrics", get(prometheus::scrape).with_state(render))
         .route("/api/outbox", get(outbox::list).with_state(Arc::clone(&tables)))

@@ -72,6 +72,8 @@ pub(crate) struct LettersParams {
     #[serde(default)]
     all: bool,
     partition: Option<u32>,
+    /// The name of the source log.
+    log: Option<String>,
     /// Drops the older letters of a key, and redrives the newest.
     #[serde(default)]
     newest: bool,
@@ -159,6 +161,7 @@ async fn select_letters(
     groups.retain(|(_, it)| {
         let is_selected = if tenant.is_some() { it.tenant == tenant } else { it.group == key };
         (params.all || is_selected)
+            && (params.log.is_none() || it.source_name.as_deref() == params.log.as_deref())
             && params.partition.is_none_or(|number| it.origin.partition.get() == number)
     });
     if groups.is_empty() && !params.all {

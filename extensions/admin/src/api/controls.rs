@@ -12,6 +12,7 @@ use procession_core::{Control, GroupKey, Handle, PartitionStatus, TenantLimits};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::cli_hooks::CliHooks;
 use crate::consumers::Consumers;
 use crate::letters::require_running;
 use crate::params::{Params, optional_key, optional_tenant, required_tenant};
@@ -37,18 +38,21 @@ pub(crate) struct PauseParams {
 /// Pauses, or resumes if `PAUSED` is false.
 pub(crate) async fn set_paused<const PAUSED: bool>(
     State(consumers): State<Arc<Consumers>>,
+    Extension(hooks): Extension<CliHooks>,
     Extension(shared): Extension<Arc<SharedPauses>>,
     forwarded: Option<Extension<Forwarded>>,
     local: Option<Extension<LocalOnly>>,
     Params(params): Params<PauseParams>,
 ) -> Answer {
     let forwarded = forwarded.as_deref();
-    let request = PauseRequest { params, forwarded, is_local: local.is_some(), paused: PAUSED };
+    let request =
+        PauseRequest { params, hooks, forwarded, is_local: local.is_some(), paused: PAUSED };
     request.run(&consumers, &shared).await
 }
 
 struct PauseRequest<'a> {
     params: PauseParams,
+    hooks: CliHooks,
     forwarded: Option<&'a Forwarded>,
     is_local: bool,
     paused: bool,
@@ -95,7 +99,8 @@ impl PauseRequest<'_> {
         }
         let mut answer = json!({"stored": is_stored});
         if kind == Kind::Tenant {
-            answer["known"] = json!(tenants::is_known_here(handle, &name)?);
+            answer["known"] =
+                json!(tenants::is_known_here(handle, &name)? || self.hooks.has_seen(&name));
         }
         let mut changed = is_stored && store(handle, control, self.forwarded).await?;
         let apply = || kind.set_paused(handle, name.clone(), paused).map_err(Refusal::of_control);

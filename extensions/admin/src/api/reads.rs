@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::access::Grant;
+use crate::cli_hooks::CliHooks;
 use crate::consumers::Consumers;
 use crate::params::{Params, optional_key, optional_tenant, required_key, required_tenant};
 use crate::peers::Forwarded;
@@ -119,10 +120,13 @@ pub(crate) struct TenantParams {
 /// What this member knows about a tenant. The layer that asks the peers adds the rest.
 pub(crate) async fn tenant(
     State(consumers): State<Arc<Consumers>>,
+    Extension(hooks): Extension<CliHooks>,
     Params(params): Params<TenantParams>,
 ) -> Result<Json<Value>, Refusal> {
     let name = required_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
-    Ok(Json(tenants::describe(consumers.select(params.consumer.as_deref())?, &name)?))
+    let mut answer = tenants::describe(consumers.select(params.consumer.as_deref())?, &name)?;
+    answer["seen"] = json!(hooks.has_seen(&name));
+    Ok(Json(answer))
 }
 
 #[derive(Debug, Deserialize)]
@@ -133,6 +137,7 @@ pub(crate) struct DeadLettersParams {
     key_hex: Option<String>,
     tenant: Option<String>,
     tenant_hex: Option<String>,
+    log: Option<String>,
     limit: Option<usize>,
 }
 
@@ -152,6 +157,9 @@ pub(crate) async fn dead_letters(
     tenants.truncate(LIMIT_DEFAULT);
     all.retain(|(_, it)| tenant.is_none() || it.tenant == tenant);
     all.retain(|(_, it)| key.is_none() || it.group == key);
+    all.retain(|(_, it)| {
+        params.log.is_none() || it.source_name.as_deref() == params.log.as_deref()
+    });
     all.sort_by_key(|(_, it)| (!it.kind.holds(), it.head.at));
     let now = Timestamp::from(SystemTime::now());
     let listed = all.iter().take(params.limit.unwrap_or(LIMIT_DEFAULT));
@@ -167,6 +175,7 @@ fn describe(entry: &GroupLetters, now: Timestamp) -> Value {
     json!({
         "key": entry.group,
         "tenant": entry.tenant,
+        "log": entry.source_name.as_deref(),
         "partition": entry.origin.partition.get(),
         "offset": entry.head.stored.offset,
         "kind": entry.kind.to_string(),

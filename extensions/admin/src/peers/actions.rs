@@ -301,7 +301,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
         if !others.is_empty() {
             let note = format!(
                 "{others} could not be asked, and will ignore it if of a release without stored controls; \
-                 configure `Admin::peers` to confirm it"
+                 configure `Admin::peers` or `--admin-peer` to confirm it"
             );
             add_note(&mut body, note);
         }
@@ -326,7 +326,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
     if let Some(doubt) = doubt {
         let member = call.handle.member();
         body["warning"] = json!(format!(
-            "it applies only to {member}, but {doubt}; repeat it there, or configure `Admin::peers`"
+            "it applies only to {member}, but {doubt}; repeat it there, or configure `Admin::peers` or `--admin-peer`"
         ));
     }
     (StatusCode::OK, body)

@@ -51,7 +51,9 @@ pub(super) async fn explain(call: &Call<'_>) -> Response {
         let warning = match (group["owner"].as_str(), call.has_peers) {
             (None, _) => "no owner of the key is known now; repeat the request".to_owned(),
             (Some(owner), false) => {
-                format!("the member {owner} owns the key; ask it, or configure `Admin::peers`")
+                format!(
+                    "the member {owner} owns the key; ask it, or configure `Admin::peers` or `--admin-peer`"
+                )
             }
             (Some(owner), true) if silent.is_empty() => {
                 format!("the key's owner {owner} is not among the peers, or is handing it over")

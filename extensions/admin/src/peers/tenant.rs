@@ -8,6 +8,7 @@ use serde_json::json;
 use super::call::{Call, respond};
 use super::replica::{Replica, add_missing, describe_silent};
 use super::view;
+use crate::cli_hooks::CliHooks;
 use crate::refusal::Refusal;
 use crate::{letters, tenants};
 
@@ -19,7 +20,7 @@ pub(super) async fn tenant(call: &Call<'_>, name: &GroupKey) -> Result<Response,
     let (mut replicas, letters) =
         tokio::join!(ask(call, name, here), letters::of_tenant(call.handle, name));
     let listed = view::tenants(&replicas).pop();
-    let is_listed = listed.is_some();
+    let is_listed = is_known_to(&replicas);
     let mut body = listed.unwrap_or_else(|| json!({"name": name}));
     body["known"] = json!(is_listed || letters.as_ref().is_ok_and(Option::is_some));
     body["stored_limits"] = json!(tenants::stored_limits(call.handle, name));
@@ -43,8 +44,13 @@ pub(super) async fn tenant(call: &Call<'_>, name: &GroupKey) -> Result<Response,
 /// Whether a replica that answers has records, dead letters, a pause or limits of the tenant.
 pub(super) async fn is_known(call: &Call<'_>, name: &GroupKey) -> Result<bool, Refusal> {
     Ok(tenants::status(call.handle, name)?.is_some()
-        || !view::tenants(&call.ask_about_tenant(name).await).is_empty()
+        || call.parts.extensions.get::<CliHooks>().is_some_and(|it| it.has_seen(name))
+        || is_known_to(&call.ask_about_tenant(name).await)
         || letters::of_tenant(call.handle, name).await?.is_some())
+}
+
+fn is_known_to(replicas: &[Replica]) -> bool {
+    !view::tenants(replicas).is_empty() || replicas.iter().any(|it| it.body["seen"] == true)
 }
 
 async fn ask(call: &Call<'_>, name: &GroupKey, here: Replica) -> Vec<Replica> {
