@@ -1,6 +1,7 @@
 //! `consume --http`.
 
 mod config;
+mod options;
 mod released;
 mod requests;
 mod responses;

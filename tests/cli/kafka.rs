@@ -1,5 +1,6 @@
 //! The commands on Kafka.
 
+mod clients;
 mod transaction;
 
 use std::net::TcpListener;

@@ -213,7 +213,7 @@ fn json_has_a_line_for_each_with_names_that_stay() {
     let [letter] = &shown[..] else { panic!("one letter: {shown:?}") };
     let mut names: Vec<_> = letter.as_object().unwrap().keys().map(String::as_str).collect();
     names.sort_unstable();
-    let stable = "at_ms attempts class error group headers id key kind log offset partition payload \
+    let stable = "at_ms attempts class error group headers id key kind log log_name offset partition payload \
                   place skipped subscription timestamp_ms";
     assert_eq!(names, stable.split(' ').collect::<Vec<_>>());
     assert_eq!((&letter["payload"], &letter["class"]), (&"torn 0".into(), &"corrupt".into()));

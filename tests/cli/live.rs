@@ -92,14 +92,18 @@ fn paste(folder: &Folder, output: &str, label: &str) -> String {
 fn scripted(answers: Vec<(&'static str, Value)>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let answer = move |(status, body): (&str, Value)| {
+    let answer = move |(status, body): (&str, Value)| loop {
         let mut stream = listener.accept().unwrap().0;
         let lines = BufReader::new(&stream).lines().map(Result::unwrap);
         let mut head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        if head[0].starts_with("GET /api/key-format") {
+            write!(stream, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").unwrap();
+            continue;
+        }
         let body = if body.is_null() { String::new() } else { body.to_string() };
         write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
             .unwrap();
-        head.swap_remove(0).replace(" HTTP/1.1", "")
+        break head.swap_remove(0).replace(" HTTP/1.1", "");
     };
     (address, thread::spawn(move || answers.into_iter().map(answer).collect()))
 }

@@ -12,6 +12,7 @@ mod holds;
 mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod keys;
 mod letters;
 mod live;
 mod operations;
@@ -19,6 +20,7 @@ mod owners;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod released;
+mod remedies;
 mod resize;
 mod resized;
 mod send;

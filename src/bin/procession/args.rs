@@ -5,7 +5,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::commands;
 use crate::commands::letters::{self, Kind};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::key_format::KeyFormat;
+use crate::output::{Output, names};
 
 /// Send, read and consume records in order per key, and manage the ones that failed
 ///
@@ -26,6 +27,9 @@ pub(crate) struct Cli {
     /// Print one JSON object per line, without truncation
     #[arg(long, global = true, display_order = 900)]
     json: bool,
+    /// How keys are written in commands and output: int, long, uuid, avro-string, avro-long or json:POINTER [default: as text]
+    #[arg(long, value_name = "FORMAT", global = true, display_order = 899)]
+    key_format: Option<KeyFormat>,
 }
 
 /// Each command's help is the doc comment of its `Args`.
@@ -58,6 +62,9 @@ enum Command {
 
 impl Cli {
     pub(crate) async fn run(self) -> Result<(), CliError> {
+        if let Some(format) = self.key_format {
+            names::set_key_format(format);
+        }
         let out = Output::new(self.json);
         match self.command {
             Command::Send(args) => commands::send::run(args, out).await,

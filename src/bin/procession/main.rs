@@ -7,13 +7,16 @@
 mod args;
 mod commands;
 mod error;
+mod key_format;
 mod location;
 mod output;
 mod stop;
+mod text_file;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    stop::exit_on_signal_as_init();
     output::logging::install(args::hide_passwords);
     match futures::executor::block_on(args::parse().run()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -5,11 +5,13 @@
 
 #[cfg(not(unix))]
 pub(crate) use self::other::{
-    is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed, wait_until_stdout_is_read,
+    exit_on_signal_as_init, is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed,
+    wait_until_stdout_is_read,
 };
 #[cfg(unix)]
 pub(crate) use self::unix::{
-    is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed, wait_until_stdout_is_read,
+    exit_on_signal_as_init, is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed,
+    wait_until_stdout_is_read,
 };
 
 #[cfg(unix)]
@@ -17,6 +19,8 @@ mod unix {
     use std::fs::File;
     use std::os::fd::AsFd;
     use std::os::unix::fs::FileTypeExt;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Arc, LazyLock};
     use std::{io, process, thread};
 
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -24,6 +28,23 @@ mod unix {
     use signal_hook::iterator::Signals;
 
     use crate::error::CliError;
+
+    /// Cleared once the command handles signals itself.
+    static EXITS_AT_ONCE: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
+
+    /// The kernel drops a signal for process 1 of a container unless that has a handler.
+    pub(crate) fn exit_on_signal_as_init() {
+        if process::id() == 1 {
+            for signal in [SIGINT, SIGTERM] {
+                // It fails only for a signal that cannot be handled.
+                let _ = signal_hook::flag::register_conditional_shutdown(
+                    signal,
+                    128 + signal,
+                    Arc::clone(&EXITS_AT_ONCE),
+                );
+            }
+        }
+    }
 
     /// Calls `first` at the first SIGINT or SIGTERM. At the second, calls `second` and exits with
     /// 128 plus the signal's number.
@@ -33,6 +54,7 @@ mod unix {
     ) -> Result<(), CliError> {
         let signals = Signals::new([SIGINT, SIGTERM]);
         let mut signals = signals.map_err(|e| format!("cannot handle signals: {e}"))?;
+        EXITS_AT_ONCE.store(false, Ordering::SeqCst);
         spawn(move || {
             let mut signals = signals.forever();
             signals.next();
@@ -101,6 +123,8 @@ mod unix {
 #[cfg(not(unix))]
 mod other {
     use crate::error::CliError;
+
+    pub(crate) const fn exit_on_signal_as_init() {}
 
     pub(crate) fn on_signal(_: impl FnOnce(), _: impl FnOnce()) -> Result<(), CliError> {
         Ok(())

@@ -5,11 +5,11 @@ use std::pin::pin;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::{Either, select};
-use procession::{Budget, ErrorKind, GroupKey, Log, Offset, Partition, Position, Version, Want};
+use procession::{Budget, ErrorKind, Log, Offset, Partition, Position, Version, Want};
 
 use crate::error::CliError;
 use crate::location::LogArgs;
-use crate::output::{Output, Pipe, names, note, record};
+use crate::output::{KeyName, Output, Pipe, note, record};
 use crate::stop;
 
 /// The limit of one read, and so of the memory in use.
@@ -27,14 +27,15 @@ pub(crate) struct Args {
     #[command(flatten)]
     log: LogArgs,
     /// Print only the records with this key: text, or bytes such as `hex:00ff`
-    #[arg(long, value_parser = names::group)]
-    key: Option<GroupKey>,
+    #[arg(long)]
+    key: Option<KeyName>,
     /// Wait for new records at the end
     #[arg(long, short)]
     follow: bool,
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    args.key.as_ref().map(KeyName::bytes).transpose()?;
     let log = args.log.read().await?.log();
     let (stopping, mut stopped) = mpsc::unbounded();
     let closed = stopping.clone();
@@ -97,9 +98,12 @@ async fn print(log: &impl Log, args: &Args, out: Output) -> Result<(), CliError>
             advanced |= chunk.next > next[index];
             next[index] = end(index).map_or(chunk.next, |end| end.min(chunk.next));
             for stored in &chunk.records {
-                let matches = args.key.as_ref().is_none_or(|key| stored.key() == Some(key));
+                let matches = args
+                    .key
+                    .as_ref()
+                    .is_none_or(|name| stored.key().is_some_and(|key| name.matches(key)));
                 if matches && is_wanted(index, stored.offset) {
-                    lines += &record::line(chunk.partition, stored, out.is_json());
+                    lines += &record::line(None, chunk.partition, stored, out.is_json());
                 }
             }
         }

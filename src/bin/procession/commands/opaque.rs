@@ -26,13 +26,13 @@ impl Opaque {
     pub(super) const fn advice(self) -> &'static str {
         match self {
             Self::Tenants(_) => {
-                "The partition has isolated tenants. Only `Handle::explain_group` and the admin page know the key's tenant, and so whether its records are finished."
+                "The partition has isolated tenants. Only `procession admin explain` and the admin page know the key's tenant, and so whether its records are finished."
             }
             Self::Overflow => {
-                "The progress is in an overflow log, which only `Handle::explain_group` can read."
+                "The progress is in an overflow log, which only `procession admin explain` can read."
             }
             Self::Extractor => {
-                "The subscription orders by an `ordering_key`, which only `Handle::explain_group` can apply."
+                "The subscription orders by an `ordering_key`, which only `procession admin explain` can apply."
             }
         }
     }

@@ -68,8 +68,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let rows: Vec<_> = seeks.iter().map(row).collect();
     if seeks.iter().any(|seek| seek.from.is_some_and(|from| seek.to < from)) {
         note(
-            &"a SQL inbox skips the records that it has already applied; to apply them again, seek with \
-             `Inbox::seek` or call `Inbox::forget`; an HTTP receiver that stores ids must delete those too",
+            &"a SQL inbox skips the records that it has already applied; to apply them again, run \
+             `procession admin seek --forget`, or call `Inbox::seek` or `Inbox::forget`; an HTTP receiver that stores ids must delete those too",
         );
     }
     out.print(&if out.is_json() {

@@ -41,6 +41,8 @@ struct Report<'a> {
     partition: u32,
     offset: u64,
     key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_key: Option<String>,
     was_finished: bool,
     /// The committed offset after the skip.
     committed: u64,
@@ -83,7 +85,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         names::quoted(stored.key()),
         names::escaped(&preview)
     );
-    let key = stored.key().map(|key| names::text(key.as_ref()));
+    let key = stored.key().map(names::json_key);
     let committed = next.get();
     out.report(
         &Report {
@@ -91,6 +93,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             partition,
             offset,
             key,
+            exact_key: stored.key().and_then(names::json_exact_key),
             was_finished,
             committed,
             executed: execute,

@@ -1,11 +1,10 @@
 //! Reads the token of the admin routes, and other secrets.
 
 use std::env::{self, VarError};
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::Path;
 
 use crate::error::CliError;
+use crate::text_file;
 
 /// The token is not an argument, because other users can read command lines.
 pub(super) const TOKEN_VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
@@ -29,14 +28,9 @@ pub(super) fn read_secret(
             Err(VarError::NotUnicode(_)) => Err(format!("{variable} is not ASCII").into()),
         };
     };
-    let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
-    let cause = match read {
-        Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => {
-            // Windows editors write a byte order mark.
-            return Ok(Some(token.trim_start_matches('\u{feff}').to_owned()));
-        }
-        Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
-        Err(error) => error.to_string(),
+    let cause = match text_file::read(path, TOKEN_BYTES_MAX) {
+        Ok(token) => return Ok(Some(token)),
+        Err(cause) => cause,
     };
     if path.to_string_lossy().starts_with("whsec_") {
         return Err(

@@ -1,25 +1,74 @@
-//! Connects to Kafka with the client properties of the command line.
+//! Connects to Kafka with the client options of the command line.
 
-use procession::{ErrorKind, KafkaLog};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use procession::{ConsistentCrc32, ErrorKind, Fnv1a, KafkaLog, KafkaOptions, Protocol};
 
 use super::properties::ClientArgs;
+use super::{java, oauth, properties_file};
 use crate::error::CliError;
+
+/// By broker list, so that the topics of a cluster share their token and their connections.
+static CLUSTERS: Mutex<BTreeMap<String, KafkaOptions>> = Mutex::new(BTreeMap::new());
 
 pub(super) async fn connect(
     brokers: &str,
     topic: &str,
     client: &ClientArgs,
 ) -> Result<KafkaLog, CliError> {
-    let mut options = KafkaLog::connect(brokers, topic);
-    for (name, value) in client.read()? {
-        options = options.set(name, value);
+    if topic.contains(',') {
+        return Err(format!("cannot open {topic:?}: only the source of `procession consume` can be several topics; name one").into());
     }
-    options.await.map_err(|e| match e.kind() {
+    options(brokers, topic, client)?.await.map_err(|e| match e.kind() {
         ErrorKind::NotFound => format!(
             "topic {topic:?} does not exist at {brokers}; correct the name, or create it with \
              `kafka-topics.sh --create`"
         )
         .into(),
         _ => e.into(),
+    })
+}
+
+pub(crate) fn options(
+    brokers: &str,
+    topic: &str,
+    client: &ClientArgs,
+) -> Result<KafkaOptions, CliError> {
+    let mut clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(options) = clusters.get(brokers) {
+        return Ok(options.clone().topic(topic));
+    }
+    let mut options = with_properties(KafkaLog::connect(brokers, topic), client)?;
+    if let Some(script) = client.oauth_command.clone() {
+        options = options.oauth_token(move || oauth::fetch(&script));
+    }
+    if let Some(bytes) = client.progress_bytes_max {
+        options = options.progress_bytes_max(bytes);
+    }
+    clusters.insert(brokers.to_owned(), options.clone());
+    Ok(options)
+}
+
+/// The library has methods for some properties, and refuses values that disagree with them.
+fn with_properties(mut options: KafkaOptions, client: &ClientArgs) -> Result<KafkaOptions, String> {
+    let file = client.properties.as_deref().map(properties_file::read).transpose()?;
+    let mut last = BTreeMap::new();
+    for (name, value) in file.into_iter().flatten().chain(client.set.clone()) {
+        for (name, value) in java::convert(name, value)? {
+            last.insert(name.trim_start_matches("topic.").to_owned(), value.to_ascii_lowercase());
+            options = options.set(name, value);
+        }
+    }
+    let get = |name| last.get(name).map(String::as_str);
+    options = match get("partitioner") {
+        Some("consistent" | "consistent_random") => options.router(ConsistentCrc32),
+        Some("fnv1a" | "fnv1a_random") => options.router(Fnv1a),
+        _ => options,
+    };
+    Ok(match (get("group.protocol"), get("partition.assignment.strategy")) {
+        (Some("consumer"), _) => options.protocol(Protocol::Consumer),
+        (_, None | Some("cooperative-sticky")) => options,
+        (_, Some(_)) => options.protocol(Protocol::Eager),
     })
 }

@@ -1,15 +1,23 @@
 //! Names a log on the command line, and opens it for reading or writing.
 
 #[cfg(feature = "kafka")]
+mod java;
+#[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "kafka")]
+mod oauth;
 mod open;
 mod properties;
+#[cfg(feature = "kafka")]
+mod properties_file;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use procession::AnyLog;
 pub(crate) use procession::location::Location;
 
+#[cfg(feature = "kafka")]
+pub(crate) use self::kafka::options as kafka_options;
 pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
 pub(crate) use self::properties::ClientArgs;
 use crate::error::CliError;

@@ -1,4 +1,4 @@
-//! Kafka client properties from the command line and from a file.
+//! The options for Kafka clients.
 
 use std::path::PathBuf;
 
@@ -10,27 +10,16 @@ use clap::Args;
 pub(crate) struct ClientArgs {
     /// Set a librdkafka property; repeatable, and overrides --properties
     #[arg(short = 'X', value_name = "NAME=VALUE", value_parser = property, display_order = 800)]
-    set: Vec<(String, String)>,
-    /// Read librdkafka properties from a file with one NAME=VALUE per line
+    pub(super) set: Vec<(String, String)>,
+    /// Read properties from a file with one NAME=VALUE per line, such as the client.properties of Kafka's tools
     #[arg(long, value_name = "FILE", display_order = 801)]
-    properties: Option<PathBuf>,
-}
-
-#[cfg(feature = "kafka")]
-impl ClientArgs {
-    /// The properties in the order in which to set them.
-    pub(super) fn read(&self) -> Result<Vec<(String, String)>, String> {
-        let Some(path) = &self.properties else { return Ok(self.set.clone()) };
-        let failed = |cause: String| format!("cannot read {}: {cause}", path.display());
-        let text = std::fs::read_to_string(path).map_err(|e| failed(e.to_string()))?;
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
-        // The error omits the line's text, which may be a password.
-        lines
-            .filter(|(line, _)| !line.is_empty() && !line.starts_with(['#', '!']))
-            .map(|(line, number)| property(line).map_err(|e| failed(format!("line {number}: {e}"))))
-            .chain(self.set.iter().cloned().map(Ok))
-            .collect()
-    }
+    pub(super) properties: Option<PathBuf>,
+    /// Log in to Kafka with the token that this shell command prints: a JWT, or JSON with `access_token`
+    #[arg(long, value_name = "CMD", display_order = 802)]
+    pub(super) oauth_command: Option<String>,
+    /// The brokers' offset.metadata.max.bytes [default: 4096]
+    #[arg(long, value_name = "BYTES", display_order = 803)]
+    pub(crate) progress_bytes_max: Option<usize>,
 }
 
 fn property(text: &str) -> Result<(String, String), &'static str> {

@@ -3,7 +3,7 @@
 use procession::{GroupLetters, Letter, Offset, Partition};
 use serde::Serialize;
 
-use super::names::text;
+use super::names::{json_exact_key, json_key, text};
 
 /// A line of `list`: a group and its first letter.
 #[derive(Debug, Serialize)]
@@ -38,6 +38,8 @@ struct Record<'a> {
 struct Common<'a> {
     /// `null` for records without a key.
     key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_key: Option<String>,
     /// The former name of `key`.
     group: Option<String>,
     kind: String,
@@ -48,6 +50,8 @@ struct Common<'a> {
     subscription: &'a str,
     /// `log`, `partition` and `offset` are the record's position in the source log.
     log: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log_name: Option<String>,
     partition: u32,
     offset: u64,
     attempts: u32,
@@ -63,11 +67,13 @@ fn common<'a>(
     (partition, offset): (Partition, Offset),
     letter: &'a Letter,
 ) -> Common<'a> {
-    let key = entry.group.as_ref().map(|group| text(group.as_ref()));
+    let key = entry.group.as_ref().map(json_key);
     let id = format!("{partition}:{offset}");
     Common {
         group: key.clone(),
         key,
+        exact_key: entry.group.as_ref().and_then(json_exact_key),
+        log_name: entry.source_name.as_deref().map(str::to_owned),
         kind: entry.kind.to_string(),
         place: id.clone(),
         id,

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::messages;
+use super::{messages, respell};
 
 /// Starts the targets of all the library's crates.
 const LIBRARY: &str = "procession";
@@ -111,14 +111,18 @@ impl Fields {
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         match field.name() {
-            "message" => self.message = format!("{value:?}"),
+            "message" => self.message = respell::keys_in(&format!("{value:?}")),
+            "group" => {
+                let key = respell::key(&format!("{value:?}"));
+                self.add(field, &format_args!("{key}"), key.as_str().into());
+            }
             _ => self.add(field, value, format!("{value:?}").into()),
         }
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
-            "message" => value.clone_into(&mut self.message),
+            "message" => self.message = respell::keys_in(value),
             _ => self.add(field, &value, value.into()),
         }
     }

@@ -1,17 +1,21 @@
 //! Formats results as tables, sentences or JSON, and prints them.
 
 pub(crate) mod json;
+mod key_name;
 pub(crate) mod logging;
 pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod phrases;
 pub(crate) mod record;
+pub(crate) mod remedies;
+pub(crate) mod respell;
 pub(crate) mod table;
 
 use std::io::{self, Write};
 
 use serde::Serialize;
 
+pub(crate) use self::key_name::KeyName;
 pub(crate) use self::messages::{LogFormat, info, note};
 use crate::error::CliError;
 

@@ -1,10 +1,31 @@
 //! Formats and parses group keys, payloads and log positions.
 
 use std::fmt::Write as _;
+use std::sync::OnceLock;
 
 use procession::{GroupKey, Offset, Partition};
 
-const HEX: &str = "hex:";
+use crate::key_format::KeyFormat;
+
+pub(super) const HEX: &str = "hex:";
+
+static KEY_FORMAT: OnceLock<KeyFormat> = OnceLock::new();
+
+/// Applies to the whole process. The first call decides, so the option overrides a setting.
+pub(crate) fn set_key_format(format: KeyFormat) {
+    KEY_FORMAT.get_or_init(|| format);
+}
+
+pub(crate) fn key_format() -> Option<&'static KeyFormat> {
+    KEY_FORMAT.get()
+}
+
+/// For a printed command, with a space at its end.
+pub(crate) fn key_format_option() -> String {
+    key_format()
+        .map(|it| format!("--key-format={} ", shell_word(&it.to_string())))
+        .unwrap_or_default()
+}
 
 /// UTF-8 is kept; other bytes become `hex:` and their digits. Text that starts with `hex:` is also
 /// encoded, so that the result is unambiguous.
@@ -18,8 +39,29 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 /// A group key that is safe to print and is accepted as `KEY`.
 pub(crate) fn of_group(group: Option<&GroupKey>) -> String {
     let Some(group) = group else { return "(no key)".to_owned() };
-    let name = text(group.as_ref());
-    if name.is_empty() || name.contains(char::is_control) { hex(group.as_ref()) } else { name }
+    let Some(format) = key_format() else { return exact(group) };
+    format.decode(group.as_ref()).filter(|it| is_plain(it)).unwrap_or_else(|| hex(group.as_ref()))
+}
+
+/// Like [`of_group`] without the key format, for tenants and for requests.
+pub(crate) fn exact(group: &GroupKey) -> String {
+    group.as_str().filter(|it| is_plain(it)).map_or_else(|| hex(group.as_ref()), str::to_owned)
+}
+
+fn is_plain(name: &str) -> bool {
+    !name.is_empty() && !name.starts_with(HEX) && !name.contains(char::is_control)
+}
+
+/// The field `key` of JSON output.
+pub(crate) fn json_key(key: &GroupKey) -> String {
+    if key_format().is_some() { of_group(Some(key)) } else { text(key.as_ref()) }
+}
+
+/// The field `exact_key`, where `key` cannot be an argument or depends on the key format.
+pub(crate) fn json_exact_key(key: &GroupKey) -> Option<String> {
+    let is_needed =
+        key_format().is_some() || key.as_str().is_some_and(|it| it.contains(char::is_control));
+    is_needed.then(|| hex(key.as_ref()))
 }
 
 /// The name of a group in a sentence.
@@ -61,7 +103,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Parses a `KEY`.
+/// Parses text or `hex:` digits, whatever the key format is.
 pub(crate) fn group(name: &str) -> Result<GroupKey, String> {
     let Some(digits) = name.strip_prefix(HEX) else { return Ok(name.into()) };
     let wrong = || format!("{digits:?} is not valid hex; use two digits per byte");

@@ -13,6 +13,10 @@ use super::{json, names};
 #[derive(Debug, Serialize)]
 struct Line<'a> {
     key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log_name: Option<&'a str>,
     partition: u32,
     offset: u64,
     timestamp_ms: Option<i64>,
@@ -24,7 +28,13 @@ struct Line<'a> {
 }
 
 /// JSON, or the position, key and payload separated by tabs. Both are safe to print on a terminal.
-pub(crate) fn line(partition: Partition, stored: &Stored, json: bool) -> String {
+/// Pass the name of the log if there are several.
+pub(crate) fn line(
+    log_name: Option<&str>,
+    partition: Partition,
+    stored: &Stored,
+    json: bool,
+) -> String {
     let (payload, is_base64) = match stored.record.payload() {
         None => (None, false),
         Some(bytes) => match std::str::from_utf8(bytes) {
@@ -36,10 +46,13 @@ pub(crate) fn line(partition: Partition, stored: &Stored, json: bool) -> String 
         let payload =
             payload.map_or_else(|| "(tombstone)".to_owned(), |text| names::escaped(&text));
         let (key, mark) = (names::of_group(stored.key()), if is_base64 { "(base64) " } else { "" });
-        return format!("{partition}:{}\t{key}\t{mark}{payload}\n", stored.offset);
+        let log = log_name.map(|name| format!("{name}:")).unwrap_or_default();
+        return format!("{log}{partition}:{}\t{key}\t{mark}{payload}\n", stored.offset);
     }
     json::line(&Line {
-        key: stored.key().map(|key| names::text(key.as_ref())),
+        key: stored.key().map(names::json_key),
+        exact_key: stored.key().and_then(names::json_exact_key),
+        log_name,
         partition: partition.get(),
         offset: stored.offset.get(),
         timestamp_ms: stored.record.timestamp().map(Timestamp::as_millis),

@@ -5,13 +5,13 @@ use serde_json::Value;
 
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
-use crate::output::{Output, note, phrases};
+use crate::output::{Output, note, phrases, remedies, respell};
 
 /// A string or a number that is safe to print; `-` if it is missing.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => names::escaped(text),
+        Value::String(text) => names::escaped(&remedies::translate(&respell::keys_in(text))),
         other => names::escaped(&other.to_string()),
     }
 }
@@ -36,7 +36,26 @@ pub(super) fn key(value: &Value) -> Option<GroupKey> {
     }
 }
 
-/// A key or a tenant, as commands accept it.
+/// Adds a spelling that commands accept to each binary `key`.
+pub(super) fn add_exact_keys(value: &mut Value) {
+    if let Some(name) =
+        key(&value["key"]).map(|it| names::exact(&it)).filter(|it| value["key"] != *it)
+    {
+        value["exact_key"] = name.into();
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(add_exact_keys),
+        Value::Object(fields) => fields.values_mut().for_each(add_exact_keys),
+        _ => {}
+    }
+}
+
+/// A tenant, as commands accept it.
+pub(super) fn tenant_name(value: &Value) -> String {
+    key(value).map_or_else(|| names::of_group(None), |it| names::exact(&it))
+}
+
+/// A key, as commands accept it.
 pub(super) fn key_name(value: &Value) -> String {
     names::of_group(key(value).as_ref())
 }

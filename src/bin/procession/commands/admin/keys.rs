@@ -4,25 +4,29 @@ use procession::GroupKey;
 use serde_json::Value;
 
 use super::answer::{age, items, key_argument, report_action, require_complete, text, words};
+use super::resolve::each_key;
 use super::server::{Query, Server};
 use super::tenants;
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::names::{self, shell_word};
+use crate::output::{KeyName, Output, note};
+
+const UNSEEN: &str =
+    "no record of this key was seen: it is idle, or misspelled, or needs another --key-format";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyArgs {
     /// The key: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group)]
-    key: GroupKey,
+    #[arg(value_name = "KEY")]
+    key: KeyName,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub(super) struct TargetArgs {
     /// The key: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group, group = "target")]
-    key: Option<GroupKey>,
+    #[arg(value_name = "KEY", group = "target")]
+    key: Option<KeyName>,
     /// All keys of this tenant
     #[arg(long, value_name = "NAME", value_parser = names::group, group = "target")]
     tenant: Option<GroupKey>,
@@ -38,10 +42,18 @@ pub(super) struct TargetArgs {
 }
 
 pub(super) fn explain(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
-    let answer = server.get("explain", Query::default().key("key", &args.key))?;
+    each_key(server, &args.key, |key| explain_key(server, key, out))
+}
+
+fn explain_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliError> {
+    let answer = server.get("explain", Query::default().key("key", key))?;
     let mut lines = Vec::new();
     for group in items(&answer["groups"]) {
-        lines.push(format!("{}\n", text(&group["summary"])));
+        let rest = group["summary"].as_str().and_then(|it| it.strip_prefix(&format!("\"{key}\"")));
+        lines.push(match rest {
+            Some(rest) => format!("\"{}\"{}\n", names::of_group(Some(key)), text(&rest.into())),
+            None => format!("{}\n", text(&group["summary"])),
+        });
         lines.push(format!("  log: {}, owner: {}\n", text(&group["log"]), text(&group["owner"])));
         lines.extend(remedies(server, group).iter().map(|line| format!("  {line}\n")));
     }
@@ -50,13 +62,23 @@ pub(super) fn explain(server: &Server, args: &KeyArgs, out: Output) -> Result<()
         |it: &Value| !it["tenant"].is_null() && ["idle", "unknown"].contains(&&*text(&it["state"]));
     if !out.is_json()
         && items(&answer["groups"]).iter().any(may_be_tenant)
-        && let Ok(tenant) = tenants::find(server, &args.key)
+        && let Ok(tenant) = tenants::find(server, key)
         && tenant["known"] == true
     {
         lines.insert(0, tenants::describe(server, &tenant));
+    } else if is_unseen(&answer) {
+        lines.push(format!("{UNSEEN}\n"));
     }
     out.report(&answer, &lines.concat())?;
     require_complete(&answer)
+}
+
+fn is_unseen(explained: &Value) -> bool {
+    let is_empty = |group: &Value| {
+        group["head"].is_null()
+            && ["idle", "paused", "unknown"].iter().any(|it| group["state"] == *it)
+    };
+    explained["groups"].as_array().is_some_and(|groups| groups.iter().all(is_empty))
 }
 
 pub(super) fn set_paused(
@@ -65,8 +87,31 @@ pub(super) fn set_paused(
     is_paused: bool,
     out: Output,
 ) -> Result<(), CliError> {
+    let Some(name) = &args.key else {
+        return set_target_paused(server, args, None, is_paused, out);
+    };
+    each_key(server, name, |key| {
+        set_target_paused(server, args, Some(key), is_paused, out)?;
+        if is_paused
+            && server
+                .get("explain", Query::default().key("key", key))
+                .is_ok_and(|it| is_unseen(&it))
+        {
+            note(&format!("{UNSEEN}; the pause holds for any records that it gets"));
+        }
+        Ok(())
+    })
+}
+
+fn set_target_paused(
+    server: &Server,
+    args: &TargetArgs,
+    key: Option<&GroupKey>,
+    is_paused: bool,
+    out: Output,
+) -> Result<(), CliError> {
     let query = Query::default().optional("log", args.log.as_ref());
-    let (query, target) = match (&args.key, &args.tenant, args.partition) {
+    let (query, target) = match (key, &args.tenant, args.partition) {
         (Some(key), ..) => (query.key("key", key), names::quoted(Some(key))),
         (_, Some(name), _) => (query.key("tenant", name), tenants::quoted(name)),
         (.., Some(number)) => (query.with("partition", number), format!("partition {number}")),
@@ -84,8 +129,12 @@ pub(super) fn set_paused(
 }
 
 pub(super) fn retry(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
-    let answer = server.post("release", Query::default().key("key", &args.key))?;
-    let (key, is_changed) = (names::quoted(Some(&args.key)), answer["changed"] == true);
+    each_key(server, &args.key, |key| retry_key(server, key, out))
+}
+
+fn retry_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliError> {
+    let answer = server.post("release", Query::default().key("key", key))?;
+    let (key, is_changed) = (names::quoted(Some(key)), answer["changed"] == true);
     report_action(&answer, is_changed.then(|| format!("retrying {key}")), out)?;
     match is_changed {
         true => Ok(()),

@@ -4,19 +4,20 @@ use procession::GroupKey;
 use serde_json::{Value, json};
 
 use super::answer::key_argument;
+use super::resolve::each_key_with_letters;
 use super::server::{Query, Server};
 use super::tenants;
 use crate::error::CliError;
-use crate::output::Output;
-use crate::output::names;
+use crate::output::names::{self, shell_word};
 use crate::output::phrases::count;
+use crate::output::{KeyName, Output};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "whose", required = true, multiple = false)]
 struct Whose {
     /// The key: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group)]
-    key: Option<GroupKey>,
+    #[arg(value_name = "KEY")]
+    key: Option<KeyName>,
     /// All keys of this tenant
     #[arg(long, value_name = "NAME", value_parser = names::group)]
     tenant: Option<GroupKey>,
@@ -30,6 +31,9 @@ struct Whose {
 pub(super) struct RedriveArgs {
     #[command(flatten)]
     whose: Whose,
+    /// Only those from the topic or log of this name, if the subscription has several
+    #[arg(long, value_name = "NAME")]
+    log: Option<String>,
     /// Run only the newest record of a parked key, and drop its older ones
     #[arg(long, conflicts_with_all = ["tenant", "all"])]
     newest: bool,
@@ -40,33 +44,49 @@ pub(super) struct RedriveArgs {
 pub(super) struct DiscardArgs {
     #[command(flatten)]
     whose: Whose,
+    /// Only those from the topic or log of this name, if the subscription has several
+    #[arg(long, value_name = "NAME")]
+    log: Option<String>,
     /// Drop them, instead of only counting them
     #[arg(long)]
     execute: bool,
 }
 
 pub(super) fn redrive(server: &Server, args: &RedriveArgs, out: Output) -> Result<(), CliError> {
-    let answer = server.post("redrive", args.whose.query().flag("newest", args.newest))?;
-    let dropped = answer["dropped"].as_u64().map(|it| count(it, "older record"));
-    let dropped = dropped.map(|it| format!(", and dropping {it}")).unwrap_or_default();
-    let records = describe(&answer["dead_letters"], &answer["groups"]);
-    out.report(&answer, &format!("redriving {records}{dropped}\n"))
+    args.whose.each(server, args.log.as_deref(), |target| {
+        let answer = server.post("redrive", target.query().flag("newest", args.newest))?;
+        let dropped = answer["dropped"].as_u64().map(|it| count(it, "older record"));
+        let dropped = dropped.map(|it| format!(", and dropping {it}")).unwrap_or_default();
+        let records = describe(&answer["dead_letters"], &answer["groups"]);
+        out.report(&answer, &format!("redriving {records}{dropped}\n"))
+    })
 }
 
 pub(super) fn discard(server: &Server, args: &DiscardArgs, out: Output) -> Result<(), CliError> {
-    if args.execute {
-        let answer = server.post("discard", args.whose.query())?;
+    args.whose.each(server, args.log.as_deref(), |target| {
+        discard_target(server, target, args.execute, out)
+    })
+}
+
+fn discard_target(
+    server: &Server,
+    target: &Target<'_>,
+    execute: bool,
+    out: Output,
+) -> Result<(), CliError> {
+    if execute {
+        let answer = server.post("discard", target.query())?;
         let records = describe(&answer["dead_letters"], &answer["groups"]);
         return out.report(&answer, &format!("discarding {records}\n"));
     }
-    let found = args.whose.count(server)?;
+    let found = server.get("dead-letters", target.filter().with("limit", 0))?;
     if found["total"] == 0 {
         return Err("there are no such dead letters; `procession admin status` counts them".into());
     }
     let answer =
         json!({"groups": found["total"], "dead_letters": found["dead_letters"], "executed": false});
     let records = describe(&answer["dead_letters"], &answer["groups"]);
-    let command = server.command(&format!("discard --execute {}", args.whose.words()));
+    let command = server.command(&format!("discard --execute {}", target.words()));
     out.report(&answer, &format!("dry run; to drop {records} permanently, run: {command}\n"))
 }
 
@@ -76,25 +96,53 @@ fn describe(records: &Value, keys: &Value) -> String {
 }
 
 impl Whose {
-    fn query(&self) -> Query {
-        match (&self.key, &self.tenant) {
-            (Some(key), _) => Query::default().key("key", key),
-            (_, Some(name)) => Query::default().key("tenant", name),
-            _ => Query::default().flag("all", self.all),
+    fn each(
+        &self,
+        server: &Server,
+        log: Option<&str>,
+        command: impl Fn(&Target<'_>) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        match &self.key {
+            Some(name) => each_key_with_letters(server, name, log, |key| {
+                command(&Target { whose: self, key: Some(key), log })
+            }),
+            None => command(&Target { whose: self, key: None, log }),
+        }
+    }
+}
+
+/// The letters of one request.
+struct Target<'a> {
+    whose: &'a Whose,
+    key: Option<&'a GroupKey>,
+    log: Option<&'a str>,
+}
+
+impl Target<'_> {
+    /// For listing them.
+    fn filter(&self) -> Query {
+        let query = Query::default().optional("log", self.log);
+        match (self.key, &self.whose.tenant) {
+            (Some(key), _) => query.key("key", key),
+            (_, Some(name)) => query.key("tenant", name),
+            _ => query,
         }
     }
 
+    fn query(&self) -> Query {
+        self.filter().flag("all", self.whose.all)
+    }
+
     fn words(&self) -> String {
-        match (&self.key, &self.tenant) {
+        let log = self.log.map(|name| format!("--log={} ", shell_word(name))).unwrap_or_default();
+        log + &match (self.key, &self.whose.tenant) {
+            // Other keys may have the same name, and were not counted.
+            (Some(key), _) if names::key_format().is_some_and(|it| !it.is_reversible()) => {
+                names::hex(key.as_ref())
+            }
             (Some(key), _) => key_argument(&json!(key)),
             (_, Some(name)) => tenants::option(&json!(name)),
             _ => "--all".to_owned(),
         }
-    }
-
-    /// The answer has the `total` of keys, and their `dead_letters`.
-    fn count(&self, server: &Server) -> Result<Value, CliError> {
-        let query = if self.all { Query::default() } else { self.query() };
-        server.get("dead-letters", query.with("limit", 0))
     }
 }

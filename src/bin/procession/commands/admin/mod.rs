@@ -4,6 +4,7 @@ mod answer;
 mod keys;
 mod letters;
 mod outbox;
+mod resolve;
 mod seek;
 mod server;
 mod status;
@@ -12,7 +13,7 @@ mod timers;
 
 use self::server::{Server, ServerArgs};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::{Output, names};
 
 /// Inspect and operate a running subscription, through the admin server of any replica
 ///
@@ -60,6 +61,17 @@ enum Command {
 
 pub(crate) fn run(args: Args, out: Output) -> Result<(), CliError> {
     let server = Server::new(args.server)?;
+    match &args.command {
+        Command::Outbox(_) | Command::Timers(_) if names::key_format().is_some() => {
+            return Err("--key-format does not apply to outboxes and timers; omit it".into());
+        }
+        Command::Outbox(_)
+        | Command::Timers(_)
+        | Command::Tenant(_)
+        | Command::Limit(_)
+        | Command::Seek(_) => {}
+        _ => resolve::adopt_key_format(&server)?,
+    }
     match &args.command {
         Command::Status => status::run(&server, out),
         Command::Explain(args) => keys::explain(&server, args, out),

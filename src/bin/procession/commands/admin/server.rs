@@ -6,7 +6,7 @@ use std::time::Duration;
 use procession::{ErrorKind, GroupKey};
 use serde_json::Value;
 
-use super::answer::text;
+use super::answer::{add_exact_keys, text};
 use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
@@ -66,7 +66,7 @@ impl Server {
             Some(format!("--{name}={} ", shell_word(&value?)))
         };
         let options: String = options.into_iter().filter_map(option).collect();
-        format!("procession admin {options}{words}")
+        format!("procession admin {options}{}{words}", names::key_format_option())
     }
 
     pub(super) fn get(&self, route: &str, query: Query) -> Result<Value, CliError> {
@@ -89,7 +89,8 @@ impl Server {
             }
             _ => error.to_string(),
         })?;
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        add_exact_keys(&mut body);
         let url = &self.url;
         let message = match status {
             200 if body.is_object() => return Ok(body),
@@ -104,6 +105,7 @@ impl Server {
             ),
             _ if body["error"].is_string() => text(&body["error"])
                 .replace("set `consumer`", "set --consumer")
+                .replace("set `reorder=true`", "run `procession parked release`")
                 .replace("set `force=true`", "pass --force"),
             404 => format!(
                 "{url} has no route /api/{route}; upgrade the application if it has an older version of procession, \

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::answer::{age, items, key_name, text, words};
+use super::answer::{age, items, key_name, tenant_name, text, words};
 use super::keys::{remedies, state};
 use super::server::{Query, Server};
 use super::tenants;
@@ -89,13 +89,14 @@ fn summary(view: &Value) -> String {
         }
     }
     for (label, field) in [("paused keys", "paused_groups"), ("paused tenants", "paused_tenants")] {
-        let names: Vec<_> = items(&view[field]).iter().map(key_name).collect();
+        let name = if field == "paused_tenants" { tenant_name } else { key_name };
+        let names: Vec<_> = items(&view[field]).iter().map(name).collect();
         if !names.is_empty() {
             lines.push(format!("{label}: {}", names.join(", ")));
         }
     }
     let stored = items(&view["controls"]).iter().filter(|it| it["kind"] == "limit_tenant");
-    let names = Vec::from_iter(stored.map(|it| key_name(&it["name"]))).join(", ");
+    let names = Vec::from_iter(stored.map(|it| tenant_name(&it["name"]))).join(", ");
     if !names.is_empty() {
         lines.push(format!("tenants with stored limits: {names}"));
     }
@@ -157,7 +158,7 @@ fn tenants(view: &Value) -> String {
         Table::new([("TENANT", Left), ("KEYS", Right), ("RUNNING", Right), ("STATE", Left)]);
     for it in items(&view["tenants"]) {
         let [keys, running] = ["groups", "running"].map(|field| text(&it[field]));
-        let cells = [key_name(&it["name"]), keys, running, tenants::state(it)];
+        let cells = [tenant_name(&it["name"]), keys, running, tenants::state(it)];
         table.row(cells, tenants::details(it));
     }
     table.print(None)
@@ -176,7 +177,7 @@ fn letters(server: &Server, view: &Value) -> String {
     };
     let listed = server.get("dead-letters", Query::default().with("limit", 0)).unwrap_or_default();
     let of_tenant = |it: &Value| {
-        let whose = format!(" of tenant \"{}\"", key_name(&it["name"]));
+        let whose = format!(" of tenant \"{}\"", tenant_name(&it["name"]));
         let records = it["dead_letters"].as_u64().unwrap_or_default();
         let line = line(records, &whose, &tenants::option(&it["name"]));
         format!("  {line}    last error: {}\n", text(&it["last_error"]))

@@ -3,7 +3,7 @@
 use procession::GroupKey;
 use serde_json::Value;
 
-use super::answer::{key_name, report_action, require_complete, text, words};
+use super::answer::{report_action, require_complete, tenant_name, text, words};
 use super::server::{Query, Server};
 use crate::error::CliError;
 use crate::output::Output;
@@ -87,12 +87,12 @@ pub(super) fn find(server: &Server, name: &GroupKey) -> Result<Value, CliError> 
 }
 
 pub(super) fn quoted(name: &GroupKey) -> String {
-    format!("tenant \"{}\"", names::of_group(Some(name)))
+    format!("tenant \"{}\"", names::exact(name))
 }
 
 /// The option that selects a tenant in a command.
 pub(super) fn option(name: &Value) -> String {
-    format!("--tenant={}", shell_word(&key_name(name)))
+    format!("--tenant={}", shell_word(&tenant_name(name)))
 }
 
 /// An answer of [`find`], and the commands that help.
@@ -101,7 +101,7 @@ pub(super) fn describe(server: &Server, tenant: &Value) -> String {
     let command = |verb: &str| server.command(&format!("{verb} {}", option(&tenant["name"])));
     let mut lines = vec![format!(
         "tenant \"{}\": {}; {} in memory, {} running",
-        key_name(&tenant["name"]),
+        tenant_name(&tenant["name"]),
         state(tenant),
         count(number(&tenant["groups"]), "key"),
         number(&tenant["running"])

@@ -7,9 +7,10 @@ use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
 use super::http::Endpoint;
+use super::keys::has_seen_tenant;
 use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
-use crate::output::info;
+use crate::output::{info, names};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Admin page")]
@@ -54,6 +55,7 @@ impl AdminArgs {
         if let Some(endpoint) = endpoint {
             admin = admin.ready_check(move || endpoint.check());
         }
+        admin = admin.cli_hooks(names::key_format().map(ToString::to_string), has_seen_tenant);
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }

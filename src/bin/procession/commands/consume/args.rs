@@ -29,6 +29,7 @@ use crate::output::LogFormat;
   procession consume data/orders --subscription export --until-end --json
   procession consume data/orders --subscription billing --park data/parked --exec ./bill.sh
   procession consume data/orders --subscription billing --http http://localhost:8080/orders
+  procession consume kafka://localhost:9092/orders,payments --subscription audit
 
 The command of --exec gets the payload on standard input and the key in PROCESSION_KEY.
 Its exit code is the verdict:
@@ -51,6 +52,9 @@ pub(crate) struct Args {
     /// The subscription; on Kafka, the consumer group. A new one starts at the earliest record
     #[arg(long, value_name = "NAME")]
     pub(super) subscription: String,
+    /// Treat the topic as a regular expression, and read every topic whose whole name matches
+    #[arg(long)]
+    pub(super) pattern: bool,
     /// The name under which `status` and `explain` show this member [default: HOST:PID]
     #[arg(long, value_name = "NAME")]
     pub(super) member_name: Option<String>,
@@ -86,6 +90,9 @@ pub(crate) struct Args {
     /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run
     #[arg(long)]
     pub(super) abandon_letters: bool,
+    /// Accept the loss of damaged records and progress in a file log; back up its folder first
+    #[arg(long)]
+    pub(super) skip_corruption: bool,
     /// The format of the messages on standard error
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     pub(super) log_format: LogFormat,

@@ -1,7 +1,5 @@
 //! `--config`: the library's `ConsumerSettings`, and the settings that a Rust program would have in its code.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::num::NonZeroU16;
 use std::path::Path;
 use std::time::Duration;
@@ -13,21 +11,33 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use crate::error::CliError;
+use crate::key_format::KeyFormat;
 use crate::location::Location;
+use crate::text_file;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The keys of [`Config`] that `ConsumerSettings` must not get. The handlers apply `turn_timeout` themselves, to end a
 /// command and to send the deadline of a request.
-const OWN_KEYS: [&str; 10] = [
+const OWN_KEYS: [&str; 20] = [
+    "absent_key",
+    "allow_split_groups",
     "concurrency",
     "controls",
+    "key_format",
     "on_exhausted",
     "on_permanent",
+    "order",
     "ordering_header",
+    "ordering_key",
+    "ordering_payload",
+    "park_when_full",
+    "portable_headers",
+    "progress_bytes_max",
     "progress_overflow",
     "record_headers",
     "tenant_separator",
     "turn_timeout",
+    "unwrap_events",
     "workers",
 ];
 
@@ -49,6 +59,36 @@ pub(super) struct Config {
     #[serde(deserialize_with = "name")]
     pub(super) tenant_separator: Option<String>,
     pub(super) record_headers: Option<Vec<String>>,
+    pub(super) portable_headers: bool,
+    pub(super) unwrap_events: bool,
+    #[serde(deserialize_with = "key_format")]
+    pub(super) key_format: Option<KeyFormat>,
+    #[serde(deserialize_with = "key_format")]
+    pub(super) ordering_key: Option<KeyFormat>,
+    #[serde(deserialize_with = "pointer")]
+    pub(super) ordering_payload: Option<KeyFormat>,
+    pub(super) order: OrderName,
+    pub(super) absent_key: Option<AbsentKeyName>,
+    pub(super) allow_split_groups: bool,
+    pub(super) park_when_full: Option<Location>,
+    pub(super) progress_bytes_max: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum OrderName {
+    #[default]
+    Key,
+    Partition,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum AbsentKeyName {
+    Serial,
+    Spread,
+    Stop,
+    Fail,
 }
 
 /// A `Policy` whose log is not open yet.
@@ -74,17 +114,20 @@ impl PolicyName {
 impl Config {
     pub(super) fn read(path: &Path) -> Result<Self, CliError> {
         let failed = |cause: String| format!("cannot read {}: {cause}", path.display());
-        let text = File::open(path).and_then(|it| io::read_to_string(it.take(FILE_BYTES_MAX + 1)));
-        let text = text.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => {
-                failed("it is not UTF-8; save it in that encoding".into())
-            }
-            _ => failed(error.to_string()),
-        })?;
-        if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(failed(format!("it is longer than {FILE_BYTES_MAX} bytes")).into());
-        }
+        let text = text_file::read(path, FILE_BYTES_MAX).map_err(failed)?;
         Self::parse(&text).map_err(|error| failed(describe(&error, &text)).into())
+    }
+
+    /// The logs of its policies and its progress.
+    pub(super) fn written_logs(&self) -> impl Iterator<Item = &Location> {
+        let letters =
+            self.on_exhausted.iter().chain(&self.on_permanent).filter_map(|it| match it {
+                PolicyName::Park(log) | PolicyName::Cascade(log) | PolicyName::DeadLetter(log) => {
+                    Some(log)
+                }
+                PolicyName::Stop | PolicyName::Block | PolicyName::Skip => None,
+            });
+        letters.chain(&self.park_when_full).chain(&self.progress_overflow)
     }
 
     /// Splits the parsed table, because `#[serde(flatten)]` loses both the line numbers and the unknown keys.
@@ -170,4 +213,12 @@ fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> 
         1..=200 => Ok(Some(text)),
         _ => Err(D::Error::custom("expected 1 to 200 bytes")),
     }
+}
+
+fn key_format<'de, D: Deserializer<'de>>(from: D) -> Result<Option<KeyFormat>, D::Error> {
+    String::deserialize(from)?.parse().map(Some).map_err(D::Error::custom)
+}
+
+fn pointer<'de, D: Deserializer<'de>>(from: D) -> Result<Option<KeyFormat>, D::Error> {
+    format!("json:{}", String::deserialize(from)?).parse().map(Some).map_err(D::Error::custom)
 }

@@ -161,6 +161,7 @@ impl Commands {
             .env_remove(TOKEN_VARIABLE)
             .env_remove(http::TOKEN_VARIABLE)
             .env_remove(http::SECRET_VARIABLE)
+            .env("PROCESSION_LOG", &*turn.log_name())
             .env("PROCESSION_PARTITION", turn.partition().partition.to_string())
             .env("PROCESSION_OFFSET", turn.offset().to_string())
             .env("PROCESSION_RECORD_ID", turn.record_id().to_string())

@@ -1,28 +1,41 @@
-//! Opens and closes the logs of a consumer: its source, and those that its settings name.
+//! Opens and closes the logs of a consumer: its sources, and those that its settings name.
 
-use procession::{AnyLog, Error, Policy};
+use procession::{AnyLog, ConsumerBuilder, Error, FileLog, Policy};
 
-use super::config::PolicyName;
+use super::args::Args;
+use super::config::{Config, PolicyName};
+use super::sources;
 use crate::commands::letters;
 use crate::error::CliError;
-use crate::location::{IfMissing, Location, LogArgs, open_for_writing};
+use crate::location::{IfMissing, Location, open_for_writing};
 
 pub(super) struct Logs<'a> {
-    args: &'a LogArgs,
-    source: AnyLog,
+    args: &'a Args,
+    /// Empty for a pattern that the consumer follows.
+    sources: Vec<(Location, AnyLog)>,
     others: Vec<(Location, AnyLog)>,
 }
 
 impl<'a> Logs<'a> {
-    pub(super) async fn open(args: &'a LogArgs) -> Result<Self, CliError> {
+    pub(super) async fn open(args: &'a Args, config: &Config) -> Result<Self, CliError> {
         let if_locked =
             "Stop that process first, or read with `procession cat`, which needs no lock.";
-        let source = args.write(IfMissing::Fail, if_locked).await?;
-        Ok(Self { args, source, others: Vec::new() })
+        let mut sources = Vec::new();
+        for location in sources::locations(args, config).await? {
+            let log = open(args, &location, IfMissing::Fail, if_locked).await?;
+            sources.push((location, log));
+        }
+        Ok(Self { args, sources, others: Vec::new() })
     }
 
-    pub(super) const fn source(&self) -> &AnyLog {
-        &self.source
+    pub(super) async fn subscribe(&self) -> Result<ConsumerBuilder, CliError> {
+        let mut logs = self.sources.iter().map(|(_, log)| log.clone());
+        match logs.next() {
+            Some(first) => {
+                Ok(logs.fold(first.subscribe(&*self.args.subscription), ConsumerBuilder::log))
+            }
+            None => sources::follow(self.args).await,
+        }
     }
 
     /// `setting` is the flag or key that names the policy.
@@ -41,10 +54,20 @@ impl<'a> Logs<'a> {
                 (location, "store dead letters", Policy::dead_letter)
             }
         };
-        if *location != self.args.location {
+        self.letters(location, verb, setting).await.map(policy)
+    }
+
+    /// Opens a park or dead-letter log.
+    pub(super) async fn letters(
+        &mut self,
+        location: &Location,
+        verb: &str,
+        setting: &str,
+    ) -> Result<AnyLog, CliError> {
+        if self.sources.iter().all(|(source, _)| source != location) {
             let log = self.other(location, setting).await?;
             if letters::holds_letters(&log).await? {
-                return Ok(policy(log));
+                return Ok(log);
             }
         }
         Err(format!(
@@ -59,25 +82,37 @@ impl<'a> Logs<'a> {
         location: &Location,
         setting: &str,
     ) -> Result<AnyLog, CliError> {
-        if *location == self.args.location {
-            return Ok(self.source.clone());
-        }
-        if let Some((_, log)) = self.others.iter().find(|(open, _)| open == location) {
+        if let Some((_, log)) =
+            self.sources.iter().chain(&self.others).find(|(open, _)| open == location)
+        {
             return Ok(log.clone());
         }
         let if_locked = format!("Stop that process first, or pass another log to {setting}.");
-        let log =
-            open_for_writing(location, &self.args.client, IfMissing::Create(None), &if_locked)
-                .await?;
+        let log = open(self.args, location, IfMissing::Create(None), &if_locked).await?;
         self.others.push((location.clone(), log.clone()));
         Ok(log)
     }
 
     pub(super) async fn close(self) -> Result<(), Error> {
-        let mut closed = self.source.close().await;
-        for (_, log) in self.others {
+        let mut closed = Ok(());
+        for (_, log) in self.sources.into_iter().chain(self.others) {
             closed = closed.and(log.close().await);
         }
         closed
+    }
+}
+
+async fn open(
+    args: &Args,
+    location: &Location,
+    missing: IfMissing,
+    if_locked: &str,
+) -> Result<AnyLog, CliError> {
+    match location {
+        // Only the process that has the lock can repair a log.
+        Location::File(path) if args.skip_corruption && path.exists() => {
+            Ok(FileLog::open(path).skip_corruption(true).await?.into())
+        }
+        _ => open_for_writing(location, &args.log.client, missing, if_locked).await,
     }
 }

@@ -5,10 +5,12 @@ mod args;
 mod config;
 mod exec;
 mod http;
+mod keys;
 mod logs;
 mod pipe;
 mod processes;
 mod settings;
+mod sources;
 mod verdict;
 
 use std::error::Error as _;
@@ -20,31 +22,40 @@ use procession::{Consumer, Error, ErrorKind, Failure, Summary, Turn, Warning};
 pub(crate) use self::args::Args;
 use self::config::{Config, PolicyName};
 use self::exec::Commands;
-use self::http::{HttpSettings, Push};
+use self::http::{EventSettings, HttpSettings, Push};
 use self::logs::Logs;
 use self::pipe::Printer;
 use self::verdict::{Halt, Verdict};
 use crate::error::CliError;
-use crate::output::names::shell_word;
-use crate::output::{LogFormat, Output, Pipe, logging, note};
+use crate::output::names::{self, shell_word};
+use crate::output::{LogFormat, Output, Pipe, logging, note, respell};
 use crate::stop;
 
 /// The default numbers of commands and of requests that run at once.
 const COMMANDS: u16 = 16;
 const REQUESTS: u16 = 64;
-/// How the library's errors name `--abandon-letters`.
-const ABANDON_CALL: &str = "`abandon_letters()`";
 
-pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
     args.log_format.install();
     let mut config = args.config.as_deref().map(Config::read).transpose()?.unwrap_or_default();
     config.turn_timeout = args.timeout.or(config.turn_timeout);
     config.concurrency = args.concurrency.or(config.concurrency);
     config.on_exhausted = args.park.clone().map(PolicyName::Park).or(config.on_exhausted);
+    let client = &mut args.log.client;
+    client.progress_bytes_max = client.progress_bytes_max.or(config.progress_bytes_max);
+    if let Some(format) = config.key_format.clone() {
+        names::set_key_format(format);
+    }
+    keys::check(&config)?;
     let push = args.http.open(HttpSettings {
         subscription: &args.subscription,
         timeout: config.turn_timeout,
-        record_headers: config.record_headers.clone(),
+        events: EventSettings {
+            record_headers: config.record_headers.clone(),
+            portable_headers: config.portable_headers,
+            unwrap_events: config.unwrap_events,
+            names_logs: sources::are_several(&args),
+        },
         tenant_separator: config.tenant_separator.clone(),
         threads: settings::workers(&config),
     })?;
@@ -52,7 +63,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         logging::log_as_service();
     }
     args.admin.record_metrics()?;
-    let mut logs = Logs::open(&args.log).await?;
+    let mut logs = Logs::open(&args, &config).await?;
     let result = consume(&args, &config, &mut logs, push, out).await;
     let closed = logs.close().await;
     result.and_then(|()| Ok(closed?))
@@ -72,7 +83,7 @@ async fn consume(
         (None, None) => 1,
     };
     let concurrency = config.concurrency.map_or(default, u16::from).into();
-    let mut builder = logs.source().subscribe(&*args.subscription);
+    let mut builder = logs.subscribe().await?;
     if let Some(push) = &push {
         builder = settings::for_http(builder, config, concurrency).runtime(push.runtime());
     }
@@ -89,7 +100,7 @@ async fn consume(
             if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
                 let advice =
                     if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
-                note(&format!("{warning}{advice}"));
+                note(&respell::keys_in(&format!("{warning}{advice}")));
             }
         });
     }
@@ -124,7 +135,8 @@ async fn consume(
         Some(push) => push.run(consumer).await,
         None => {
             stop::on_stdout_closed(shut_down)?;
-            let (running, printer) = (commands.clone(), Printer::new(out));
+            let (running, printer) =
+                (commands.clone(), Printer::new(out, sources::are_several(args)));
             let handler = move |turn: &Turn| {
                 running.as_ref().map_or_else(|| print(turn, &printer), |all| all.run(turn))
             };
@@ -134,16 +146,14 @@ async fn consume(
     let interrupted = commands.inspect(|all| all.stop()).map_or(0, |all| all.interrupted())
         + endpoint.map_or(0, |it| it.interrupted());
     match (result, halt.get()) {
-        (Err(e), _) if e.to_string().contains(ABANDON_CALL) => {
-            Err(e.to_string().replace(ABANDON_CALL, "--abandon-letters").into())
-        }
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
         (_, Some(Halt::PipeClosed)) => Ok(()),
         (Err(e), None) => {
             let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            // The library's advice names its API.
-            Err((e.to_string().replace("set `on_exhausted`", "pass --park") + &cause).into())
+            let message = respell::keys_in(&e.to_string());
+            let remedy = keys::remedy_for_stop(&message, config);
+            Err((message.replace("set `on_exhausted`", remedy) + &cause).into())
         }
         (Ok(summary), None) => report(&summary, interrupted, config),
     }

@@ -1,11 +1,12 @@
 //! Sets up the consumer from the defaults, the configuration file and the options, in that order.
 
-use procession::{AbsentKey, CircuitBreaker, Class, ConsumerBuilder};
+use procession::{CircuitBreaker, Class, ConsumerBuilder};
 use serde_json::json;
 
 use super::args::Args;
-use super::config::{Config, tenant_of};
+use super::config::Config;
 use super::http::epochs::ClockFence;
+use super::keys;
 use super::logs::Logs;
 use crate::error::CliError;
 
@@ -33,7 +34,7 @@ pub(super) async fn apply(
     config: &Config,
     logs: &mut Logs<'_>,
 ) -> Result<ConsumerBuilder, CliError> {
-    let mut builder = with_keys(builder.settings(&config.settings), config);
+    let mut builder = builder.settings(&config.settings);
     if let Some(name) = &config.on_exhausted {
         let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
         builder = builder.on_exhausted(logs.policy(name, setting).await?);
@@ -50,24 +51,10 @@ pub(super) async fn apply(
     if let Some(location) = &config.controls {
         builder = builder.controls(logs.other(location, "`controls`").await?);
     }
-    Ok(with_options(builder, args))
-}
-
-fn with_keys(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
-    builder = match &config.ordering_header {
-        // The entity of a record without the header is unknown, so the policy applies to it.
-        Some(header) => builder.ordering_header(header),
-        None => builder.absent_key(AbsentKey::Serial),
-    };
-    if let Some(separator) = config.tenant_separator.clone() {
-        let name = format!("before:{separator}");
-        builder = builder.tenant(name, move |key| tenant_of(key, &separator));
+    if let Some(location) = &config.park_when_full {
+        builder = builder.park_when_full(logs.letters(location, "park", "`park_when_full`").await?);
     }
-    // The names of these functions contain all that their results depend on.
-    match config.ordering_header.is_some() || config.tenant_separator.is_some() {
-        true => builder.trust_function_names(),
-        false => builder,
-    }
+    Ok(with_options(keys::apply(builder, config), args))
 }
 
 fn with_options(mut builder: ConsumerBuilder, args: &Args) -> ConsumerBuilder {

@@ -1,5 +1,8 @@
 //! `procession explain`: the state of one group, from committed progress and the park log.
 
+mod search;
+
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,14 +14,15 @@ use procession::{
 };
 use serde::Serialize;
 
+use self::search::search;
 use super::deleted::Deleted;
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable, location_parser};
-use crate::output::Output;
 use crate::output::names::{self, shell_word};
 use crate::output::phrases::{count, duration};
+use crate::output::{KeyName, Output, note};
 
 /// Say why a key is stuck, and what to do next
 ///
@@ -32,8 +36,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     log: LogArgs,
     /// The key: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group)]
-    key: GroupKey,
+    #[arg(value_name = "KEY")]
+    key: KeyName,
     /// Explain it only for this subscription
     #[arg(long, value_name = "NAME")]
     subscription: Option<String>,
@@ -62,6 +66,8 @@ enum State {
 struct Explanation<'a> {
     subscription: &'a str,
     key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_key: Option<String>,
     partition: u32,
     /// Where the log's router sends the key. It differs from `partition` if the producer uses another one, or
     /// if the group has unfinished records from before a resize.
@@ -111,7 +117,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
     let info = log.info();
     if names.is_empty() {
-        let advice = "start a consumer, or use `Handle` if it keeps its progress in another store";
+        let advice = "start a consumer, or use `procession admin explain` if it keeps its progress in another store";
         return Err(format!(
             "no subscription has committed progress in log {:?}; {advice}",
             info.name
@@ -130,51 +136,127 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     // Groups that wait come before plain dead letters.
     entries.sort_by_key(|(_, group)| group.kind == LetterKind::Dead);
-    let route = |count| Partition::new(info.router.route(args.key.as_ref(), count));
-    // The key's partitions under every count that the log has had, the current one first.
-    let mut routes = vec![route(info.partitions)];
-    for resize in log.resizes().await? {
-        if !routes.contains(&route(resize.from)) {
-            routes.push(route(resize.from));
+    let mut unseen = Vec::new();
+    for name in &names {
+        let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name).collect();
+        let subject =
+            Subject { args: &args, log: &log, name, offsets: subscriptions.offsets(name), entries };
+        let explanations = subject.explain_name().await?;
+        if explanations.is_empty() {
+            unseen.push(format!("{name:?}"));
+        }
+        for (key, mut explanation) in explanations {
+            explanation.member =
+                Member::owner(&subscriptions.members(name).await, explanation.partition);
+            out.report(&explanation, &text(&key, &explanation))?;
         }
     }
-    let earliest = log.ends(Position::Earliest).await?;
-    for name in &names {
-        let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name);
+    let message = format!(
+        "{} was not seen in the backlog of subscription {}; it is idle, or parked in a log that --park does not name, or \
+         the key or its format is wrong",
+        args.key,
+        unseen.join(", ")
+    );
+    if unseen.len() == names.len() {
+        return Err(message.into());
+    }
+    if !unseen.is_empty() {
+        note(&message);
+    }
+    Ok(())
+}
+
+/// One subscription, and its entries in the park logs.
+struct Subject<'a> {
+    args: &'a Args,
+    log: &'a Arc<dyn Log>,
+    name: &'a str,
+    offsets: SubscriptionOffsets,
+    entries: Vec<&'a Entry<'a>>,
+}
+
+impl<'a> Subject<'a> {
+    /// Explains each key that the argument stands for.
+    async fn explain_name(&self) -> Result<Vec<(GroupKey, Explanation<'a>)>, CliError> {
+        let Args { key: name, partition, log, .. } = self.args;
+        let mut routed = None;
+        if let Some(key) = name.bytes()? {
+            let found = self.explain_key(&key, partition.map(Partition::new)).await?;
+            // Only the producers of a topic choose partitions by themselves.
+            if found.head.is_some()
+                || partition.is_some()
+                || !matches!(log.location, Location::Kafka { .. })
+            {
+                return Ok(vec![(key, found)]);
+            }
+            routed = Some((key, found));
+        }
+        let found = search(&**self.log, &self.offsets, name).await?;
+        if !found.is_complete {
+            note(
+                &"the backlog is too long to search all of it; pass the key's bytes and --partition",
+            );
+        }
+        let parked = self
+            .entries
+            .iter()
+            .filter_map(|(_, it)| Some((it.group.clone()?, it.origin.partition)));
+        let places: BTreeSet<_> =
+            parked.filter(|(key, _)| name.matches(key)).chain(found.places).collect();
+        let mut all = Vec::new();
+        for (key, at) in places {
+            if partition.is_none_or(|number| number == at.get()) {
+                all.push((key.clone(), self.explain_key(&key, Some(at)).await?));
+            }
+        }
+        if all.iter().any(|(_, it)| it.state != State::Idle) {
+            all.retain(|(_, it)| it.state != State::Idle);
+        } else if let Some(routed) = routed {
+            all = vec![routed];
+        }
+        Ok(all)
+    }
+
+    async fn explain_key(
+        &self,
+        key: &GroupKey,
+        partition: Option<Partition>,
+    ) -> Result<Explanation<'a>, CliError> {
+        let (log, info) = (self.log, self.log.info());
+        let route = |count| Partition::new(info.router.route(key.as_ref(), count));
+        // The key's partitions under every count that the log has had, the current one first.
+        let mut routes = vec![route(info.partitions)];
+        for resize in log.resizes().await? {
+            if !routes.contains(&route(resize.from)) {
+                routes.push(route(resize.from));
+            }
+        }
+        let earliest = log.ends(Position::Earliest).await?;
         // A dead letter knows the partition better than the router.
-        let own = entries.clone().find(|(_, it)| it.group.as_ref() == Some(&args.key));
+        let own = self.entries.iter().find(|(_, it)| it.group.as_ref() == Some(key));
         let unrouted = own.map(|(_, it)| it.origin.partition).filter(|it| !routes.contains(it));
-        let known = args.partition.map(Partition::new).or(unrouted);
-        let (offsets, mut parts, mut unchecked) =
-            (subscriptions.offsets(name), Vec::new(), Vec::new());
-        for partition in known.map_or_else(|| routes.clone(), |known| vec![known]) {
-            let entries: Vec<_> =
-                entries.clone().filter(|(_, it)| it.origin.partition == partition).collect();
-            let progress = offsets.progress(partition).await?;
-            let of = (&args.log.location, &**name, partition);
+        let (mut parts, mut unchecked) = (Vec::new(), Vec::new());
+        for partition in partition.or(unrouted).map_or(routes, |known| vec![known]) {
+            let mut entries = self.entries.clone();
+            entries.retain(|(_, it)| it.origin.partition == partition);
+            let progress = self.offsets.progress(partition).await?;
+            let of = (&self.args.log.location, self.name, partition);
             let deleted = progress.as_ref().and_then(|it| Deleted::find(of, &earliest, it));
             let progress = progress.unwrap_or_default();
             if lacks_park_log(&progress, &entries) {
                 unchecked.push(partition);
             }
-            parts.push(
-                explain(&args, (&log, &offsets), (name, partition), (&progress, deleted), &entries)
-                    .await?,
+            parts.push(explain(self, key, partition, (&progress, deleted), &entries).await?);
+        }
+        let mut explanation = merge(parts).expect("a key has a partition");
+        for partition in unchecked {
+            explanation.advice += &format!(
+                "\nPartition {partition} has parked keys, and this may be one. Pass the subscription's park log as --park."
             );
         }
-        if let Some(mut explanation) = merge(parts) {
-            for partition in unchecked {
-                explanation.advice += &format!(
-                    "\nPartition {partition} has parked keys, and this may be one. Pass the subscription's park log as --park."
-                );
-            }
-            explanation.advice = explanation.advice.trim_start().to_owned();
-            explanation.member =
-                Member::owner(&subscriptions.members(name).await, explanation.partition);
-            out.report(&explanation, &text(&args.key, &explanation))?;
-        }
+        explanation.advice = explanation.advice.trim_start().to_owned();
+        Ok(explanation)
     }
-    Ok(())
 }
 
 /// After a resize, a group may have records in several partitions. The oldest that is not done decides its state.
@@ -197,23 +279,23 @@ fn merge(mut parts: Vec<Explanation<'_>>) -> Option<Explanation<'_>> {
 
 /// `entries` are those of all groups in the partition.
 async fn explain<'a>(
-    args: &Args,
-    (log, offsets): (&Arc<dyn Log>, &SubscriptionOffsets),
-    (subscription, partition): (&'a str, Partition),
+    subject: &Subject<'a>,
+    key: &GroupKey,
+    partition: Partition,
     (progress, deleted): (&Progress, Option<Deleted>),
     entries: &[&'a Entry<'a>],
 ) -> Result<Explanation<'a>, CliError> {
+    let Subject { args, log, name: subscription, ref offsets, .. } = *subject;
     let (info, isolated) = (log.info(), progress.isolated());
-    let hash = GroupCursor::hash(Some(args.key.as_ref()));
+    let hash = GroupCursor::hash(Some(key.as_ref()));
     let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
     let opaque = Opaque::of(progress);
     let found = match opaque.is_some() {
         true => Unfinished::default(),
-        false => Unfinished::find(&**log, partition, progress, &args.key).await?,
+        false => Unfinished::find(&**log, partition, progress, key).await?,
     };
     let crashes = found.head.as_ref().map_or(0, |head| progress.crashes(head.offset));
-    let own: Vec<_> =
-        entries.iter().filter(|(_, it)| it.group.as_ref() == Some(&args.key)).collect();
+    let own: Vec<_> = entries.iter().filter(|(_, it)| it.group.as_ref() == Some(key)).collect();
     let first = own.first().map(|(_, group)| group);
     let held = own.first().filter(|(_, group)| group.kind != LetterKind::Dead);
     let lacks_park_log = lacks_park_log(progress, entries);
@@ -242,13 +324,13 @@ async fn explain<'a>(
     };
     if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
         advice.push(
-            "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `Handle::explain_group` shows what it waits for."
+            "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `procession admin explain` shows what it waits for."
                 .to_owned(),
         );
     } else if let Some(head) = waiting {
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
-            State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `Handle::explain_group` shows its current turn.",
+            State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `procession admin explain` shows its current turn.",
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `procession admin explain` shows retries and pauses.",
         }.to_owned());
@@ -269,15 +351,16 @@ async fn explain<'a>(
     }
     if advice.is_empty() && !lacks_park_log {
         advice.push(format!(
-            "Nothing to do for the consumer. If the handler buffers records with `Versions`, `Versions::gaps` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition."
+            "Nothing to do for the consumer. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format. With an ordering key, use `procession admin explain`."
         ));
     }
     let now = Timestamp::from(SystemTime::now()).as_millis();
     Ok(Explanation {
         subscription,
-        key: names::text(args.key.as_ref()),
+        key: names::json_key(key),
+        exact_key: names::json_exact_key(key),
         partition: partition.get(),
-        routed_partition: info.router.route(args.key.as_ref(), info.partitions),
+        routed_partition: info.router.route(key.as_ref(), info.partitions),
         committed: progress.next.get(),
         state,
         head: head.map(|head| Head {
@@ -308,9 +391,10 @@ fn redrive_advice((location, group): &Entry<'_>) -> String {
     }
     let kind = if group.kind == LetterKind::Parked { "parked" } else { "dead" };
     let (log, key) = (shell_word(&location.to_string()), names::of_group(group.group.as_ref()));
+    let format = names::key_format_option();
     let separator = if key.starts_with('-') { "-- " } else { "" };
     format!(
-        "Fix the cause, then run: procession {kind} redrive --log {log} {separator}{}",
+        "Fix the cause, then run: procession {kind} redrive --log {log} {format}{separator}{}",
         shell_word(&key)
     )
 }

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use procession::{GroupKey, LetterKind, Offset, Partition};
+use procession::{GroupKey, GroupLetters, LetterKind, Offset, Partition};
 
 use crate::location::{ClientArgs, Location, location_parser};
-use crate::output::names;
+use crate::output::{KeyName, names};
 
 /// Whether a command applies to parked records or to dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(crate) enum Command {
         log: LetterLog,
         #[command(flatten)]
         groups: Groups,
-        /// Process only the key's newest record and drop its older ones, as `keep_newest` does
+        /// Process only the key's newest record and drop its older ones
         #[arg(long, conflicts_with_all = ["no_key", "all", "tenant"])]
         newest: bool,
     },
@@ -136,16 +136,25 @@ pub(crate) struct LetterLog {
     /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
     #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = location_parser())]
     pub(super) location: Location,
+    /// Select only the records that came from the topic or log of this name
+    #[arg(long, value_name = "NAME")]
+    pub(super) source: Option<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
+}
+
+impl LetterLog {
+    pub(super) fn selects(&self, entry: &GroupLetters) -> bool {
+        self.source.is_none() || entry.source_name.as_deref() == self.source.as_deref()
+    }
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct OneGroup {
     /// The key as `list` prints it: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group)]
-    group: Option<GroupKey>,
+    #[arg(value_name = "KEY")]
+    group: Option<KeyName>,
     /// Select the records without a key
     #[arg(long)]
     no_key: bool,
@@ -155,8 +164,8 @@ pub(crate) struct OneGroup {
 #[group(required = true, multiple = false)]
 pub(crate) struct Groups {
     /// The key as `list` prints it: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY", value_parser = names::group)]
-    group: Option<GroupKey>,
+    #[arg(value_name = "KEY")]
+    group: Option<KeyName>,
     /// Select the records without a key
     #[arg(long)]
     no_key: bool,
@@ -197,7 +206,7 @@ pub(crate) enum Selection {
     All,
     Tenant(GroupKey),
     /// `None` selects the records without a key.
-    Group(Option<GroupKey>),
+    Group(Option<KeyName>),
 }
 
 impl From<OneGroup> for Selection {

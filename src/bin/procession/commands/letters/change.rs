@@ -44,7 +44,7 @@ pub(super) async fn redrive(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(at, open::select(&letters, kind, selection).await?).await?;
+    let (list, left) = redrivable(at, open::select(&letters, kind, at, selection).await?).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
     Ok(Change::of(
@@ -61,16 +61,19 @@ pub(super) async fn redrive_newest(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(at, open::select(&letters, kind, selection).await?).await?;
+    let (list, left) = redrivable(at, open::select(&letters, kind, at, selection).await?).await?;
     let first = &list[0];
     // Another subscription may need every record.
     if list.iter().any(|it| it.origin.subscription != first.origin.subscription) {
         return Err(format!(
-            "nothing was redriven, because {} has records of several subscriptions; pass an entry of \
-             `Letters::list` to `Letters::redrive_newest`, or `skip` the older records",
+            "nothing was redriven, because {} has records of several subscriptions; use \
+             `procession admin redrive --newest`, or `skip` the older records",
             groups(&list)
         )
         .into());
+    }
+    if list.iter().any(|it| it.group != first.group) {
+        return Err("nothing was redriven, because several keys have this name; pass an `exact_key` of `list --json`".into());
     }
     let mut sources: Vec<_> = list.iter().collect();
     sources.dedup_by_key(|entry| entry.origin.log);
@@ -95,7 +98,7 @@ pub(super) async fn discard(
     yes: bool,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let list = open::select(&Letters::new(log.clone()), kind, selection).await?;
+    let list = open::select(&Letters::new(log.clone()), kind, at, selection).await?;
     let (total, group) = (records(&list), groups(&list));
     let log = if yes {
         log
@@ -136,7 +139,7 @@ pub(super) async fn release(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let mut list = open::select(&letters, kind, selection).await?;
+    let mut list = open::select(&letters, kind, at, selection).await?;
     let group = groups(&list);
     list.retain(|entry| entry.kind.holds());
     if list.is_empty() {
@@ -158,7 +161,7 @@ pub(super) async fn skip(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (entry, letter) = find(&log, &letters, kind, place).await?;
+    let (entry, letter) = find(&log, &letters, kind, at, place).await?;
     finish(letters.skip(place).await, &log).await?;
     Ok(Change::of_one(format!("{} will be skipped {}", source(&letter), on_redrive(entry))))
 }
@@ -172,7 +175,7 @@ pub(super) async fn supersede(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (entry, letter) = find(&log, &letters, kind, place).await?;
+    let (entry, letter) = find(&log, &letters, kind, at, place).await?;
     let what = match &payload {
         Some(payload) => format!("a payload of {}", count(payload.len() as u64, "byte")),
         None => "no payload (a tombstone)".to_owned(),
@@ -186,6 +189,7 @@ async fn find(
     log: &impl Log,
     letters: &Letters,
     kind: Kind,
+    at: &LetterLog,
     place: (Partition, Offset),
 ) -> Result<(GroupLetters, Letter), CliError> {
     let ((partition, from), word) = (place, kind.word());
@@ -201,7 +205,9 @@ async fn find(
         let of = |entry: &GroupLetters| {
             entry.origin == letter.origin && entry.group.as_ref() == letter.stored.key()
         };
-        if let Some(found) = list.into_iter().find(|found| kind.has(found.kind) && of(found)) {
+        if let Some(found) =
+            list.into_iter().find(|found| kind.has(found.kind) && at.selects(found) && of(found))
+        {
             return Ok((found, letter));
         }
     }

@@ -2,11 +2,12 @@
 
 use std::time::SystemTime;
 
-use procession::{Letter, Letters, Timestamp};
+use procession::{GroupLetters, Letter, Letters, Timestamp};
 
 use super::args::{Kind, LetterLog, Selection};
 use super::open;
 use crate::error::CliError;
+use crate::location::Location;
 use crate::output::table::Side::{Left, Right};
 use crate::output::table::{Table, width};
 use crate::output::{json, names, phrases};
@@ -19,7 +20,7 @@ pub(super) async fn list(
     json: bool,
 ) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(at).await?);
-    let list = open::select(&letters, kind, selection).await?;
+    let list = open::select(&letters, kind, at, selection).await?;
     if json {
         return Ok(list.iter().map(json::group).collect());
     }
@@ -55,7 +56,11 @@ pub(super) async fn list(
         let tenant = entry.tenant.as_ref().filter(|_| *selection == Selection::All);
         table.row(
             row,
-            tenant.map(|it| format!("tenant \"{}\"", open::tenant_name(it))).into_iter().collect(),
+            tenant
+                .map(|it| format!("tenant \"{}\"", open::tenant_name(it)))
+                .into_iter()
+                .chain(source(at, entry, &list))
+                .collect(),
         );
     }
     let total = phrases::records(&list);
@@ -70,7 +75,7 @@ pub(super) async fn show(
     json: bool,
 ) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(at).await?);
-    let list = open::select(&letters, kind, selection).await?;
+    let list = open::select(&letters, kind, at, selection).await?;
     let (mut lines, mut count) = (String::new(), 0);
     let mut table = Table::new([
         ("ID", Left),
@@ -99,7 +104,10 @@ pub(super) async fn show(
             ];
             let skipped = letter.skipped.then(|| "will be skipped on redrive".to_owned());
             let error = letter.error.as_deref().map(names::escaped);
-            table.row(row, error.into_iter().chain(skipped).collect());
+            table.row(
+                row,
+                error.into_iter().chain(skipped).chain(source(at, entry, &list)).collect(),
+            );
         }
     }
     if json {
@@ -107,6 +115,13 @@ pub(super) async fn show(
     }
     let (count, group) = (phrases::count(count, "record"), phrases::groups(&list));
     Ok(format!("{}{count} of {group}, {}\n", table.print(width()), kind.word()))
+}
+
+/// Names the source where a subscription may have several.
+fn source(at: &LetterLog, entry: &GroupLetters, list: &[GroupLetters]) -> Option<String> {
+    let is_mixed = list.first().map(|it| it.origin.log) != list.last().map(|it| it.origin.log);
+    let is_shown = is_mixed || matches!(at.location, Location::Kafka { .. });
+    Some(format!("source {:?}", entry.source_name.as_ref().filter(|_| is_shown)?))
 }
 
 fn payload(letter: &Letter) -> String {

@@ -20,7 +20,7 @@ pub(super) async fn read_only(at: &LetterLog) -> Result<Arc<dyn Log>, CliError> 
     }
     Err(format!(
         "{} is not a dead-letter or park log; set --log to the log that the consumer \
-         passes to `Policy::Park`, `Policy::Cascade` or `Policy::DeadLetter`",
+         has in --park or `on_exhausted`",
         at.location
     )
     .into())
@@ -51,15 +51,22 @@ pub(crate) async fn holds_letters(log: &impl Log) -> Result<bool, Error> {
 pub(super) async fn select(
     letters: &Letters,
     kind: Kind,
+    at: &LetterLog,
     selection: &Selection,
 ) -> Result<Vec<GroupLetters>, CliError> {
     let mut list = match selection {
         Selection::Tenant(tenant) => letters.of_tenant(tenant.clone()).list().await?,
         Selection::All | Selection::Group(_) => letters.list().await?,
     };
-    if let Selection::Group(group) = selection {
-        list.retain(|entry| entry.group == *group);
+    match selection {
+        Selection::Group(Some(name)) => {
+            name.bytes()?;
+            list.retain(|entry| entry.group.as_ref().is_some_and(|key| name.matches(key)));
+        }
+        Selection::Group(None) => list.retain(|entry| entry.group.is_none()),
+        Selection::All | Selection::Tenant(_) => {}
     }
+    list.retain(|entry| at.selects(entry));
     let (selected, others): (Vec<_>, _) = list.into_iter().partition(|of| kind.has(of.kind));
     if !selected.is_empty() {
         return Ok(selected);
@@ -71,9 +78,13 @@ pub(super) async fn select(
             format!("no {} of tenant \"{}\" in this log", kind.plural(), tenant_name(tenant))
         }
         Selection::Group(group) => {
-            format!("no {} of {} in this log", kind.plural(), names::quoted(group.as_ref()))
+            let name = group.as_ref().map_or_else(|| names::quoted(None), ToString::to_string);
+            format!("no {} of {name} in this log", kind.plural())
         }
     };
+    if let Some(source) = &at.source {
+        message += &format!(" from the source {source:?}");
+    }
     match (selection, others.is_empty()) {
         (_, false) => {
             message +=
@@ -92,5 +103,5 @@ pub(super) async fn select(
 
 /// A tenant as `--tenant` takes it. Keys without a tenant have the empty name.
 pub(super) fn tenant_name(tenant: &GroupKey) -> String {
-    if tenant.as_ref().is_empty() { String::new() } else { names::of_group(Some(tenant)) }
+    if tenant.as_ref().is_empty() { String::new() } else { names::exact(tenant) }
 }

@@ -1,5 +1,7 @@
 //! `send`: appends the rows of a CSV or JSON Lines file.
 
+#[cfg(feature = "kafka")]
+mod partitioner;
 mod rows;
 mod window;
 
@@ -16,8 +18,8 @@ use serde::Serialize;
 use self::rows::{Largest, Rows};
 use crate::error::CliError;
 use crate::location::{IfMissing, LogArgs};
-use crate::output::Output;
 use crate::output::phrases::count;
+use crate::output::{Output, names};
 
 /// Append the rows of a CSV or JSON Lines file
 ///
@@ -55,6 +57,11 @@ struct Report {
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    if let Some(format) = names::key_format().filter(|it| !it.is_reversible()) {
+        return Err(nothing_sent(format!(
+            "cannot send keys in the format {format}, whose text does not determine their bytes; use the topic's own producer"
+        )));
+    }
     let input = Input::open(&args)?;
     let if_locked = "Nothing was sent. Stop that process first, or send from inside it.";
     let log = args.log.write(IfMissing::Create(args.partitions), if_locked).await?;
@@ -67,6 +74,10 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         return Err(format!("{location} has {found}, not {wanted}; omit --partitions").into());
     }
     let rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
+    #[cfg(feature = "kafka")]
+    if let procession::AnyLog::Kafka(topic) = &log {
+        partitioner::check(topic).await;
+    }
     let outcome = window::send(rows, &log.producer()).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;

@@ -5,7 +5,7 @@ use std::io::Read;
 use procession::Record;
 use procession_input::{Error, ErrorKind, Format, Options, Reader, Row};
 
-use crate::output::note;
+use crate::output::{names, note};
 
 /// An iterator over records with their line numbers. Errors name the input, the line and the cause.
 pub(super) struct Rows {
@@ -79,6 +79,12 @@ impl Rows {
                 self.name, self.key
             ));
         }
+        let key = match names::key_format() {
+            Some(format) => format.encode(&key).ok_or_else(|| {
+                format!("cannot send {}: line {line}: the key {key:?} does not fit the format {format}; correct it", self.name)
+            })?,
+            None => key.into_bytes(),
+        };
         let record = Record::new(key, row.into_json());
         self.fits(line, record.size_bytes()).map(|()| (line, record))
     }

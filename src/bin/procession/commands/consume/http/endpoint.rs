@@ -155,9 +155,9 @@ impl Endpoint {
 
     fn request(&self, turn: &Turn) -> Result<Request<Full<Bytes>>, Failure> {
         let deadline = self.timeout.and_then(|limit| SystemTime::now().checked_add(limit));
-        let mut headers = self.events.headers(turn, self.serial.fetch_add(1, Relaxed), deadline)?;
-        self.credentials.add_to(&mut headers, turn);
-        let payload = turn.record().record.payload().cloned().unwrap_or_default();
+        let (mut headers, payload) =
+            self.events.event(turn, self.serial.fetch_add(1, Relaxed), deadline)?;
+        self.credentials.add_to(&mut headers, turn, &payload);
         let mut request = Request::new(Full::new(payload));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.uri();
@@ -167,7 +167,8 @@ impl Endpoint {
 
     fn judge(&self, answer: &Answer, turn: &Turn) -> Result<(), Failure> {
         let cause = || {
-            let secrets = self.credentials.token().into_iter().chain(self.url.secrets());
+            let secrets = self.credentials.secrets();
+            let secrets = secrets.iter().map(String::as_str).chain(self.url.secrets());
             let described = response::describe(answer.status, &answer.body, secrets);
             format!("{} answered {described}", self.url)
         };

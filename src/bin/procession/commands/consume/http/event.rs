@@ -1,16 +1,19 @@
 //! Describes a record in the headers of a CloudEvents request in binary mode.
 
 use std::fmt::{Display, Write};
+use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::HeaderMap;
+use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use procession::{Failure, Stored, Turn};
+use procession::{Failure, Record, Stored, Turn};
 use serde::de::IgnoredAny;
 use sha2::{Digest, Sha256};
 
-use crate::output::names;
+use super::structured;
+use crate::output::{names, note};
 
 /// For a record's key and headers, once encoded. Common servers accept 8 KiB a line, 16 KiB in all and 100 headers.
 const RECORD_BYTES_MAX: usize = 8000;
@@ -20,6 +23,7 @@ const TIME_MAX: Duration = Duration::from_secs(253_402_300_800);
 /// What the HTTP binding of CloudEvents encodes, besides the bytes that are not ASCII.
 const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+const ENCODING: &str = "content-encoding";
 /// Names that a record's `ce_` headers cannot set. Attribute names have no hyphens, which SDKs refuse.
 const RESERVED: [&str; 14] = [
     "attempt",
@@ -45,17 +49,28 @@ macro_rules! name {
     };
 }
 
+/// The defaults give the requests of version 0.1.3.
+#[derive(Debug)]
+pub(crate) struct EventSettings {
+    /// The record headers to send with the prefix `record-`; all if `None`.
+    pub(crate) record_headers: Option<Vec<String>>,
+    pub(crate) portable_headers: bool,
+    pub(crate) unwrap_events: bool,
+    pub(crate) names_logs: bool,
+}
+
 pub(super) struct Events {
     /// The headers that are the same in all requests.
     common: HeaderMap,
     /// Percent-encoded.
     subscription: String,
-    /// The record headers to send with the prefix `record-`; all if `None`.
-    selected: Option<Vec<String>>,
+    settings: EventSettings,
+    header_warning: Once,
+    event_warning: Once,
 }
 
 impl Events {
-    pub(super) fn new(subscription: &str, selected: Option<Vec<String>>) -> Self {
+    pub(super) fn new(subscription: &str, settings: EventSettings) -> Self {
         let mut common = HeaderMap::with_capacity(24);
         let agent = concat!("procession/", env!("CARGO_PKG_VERSION"));
         common.insert(USER_AGENT, HeaderValue::from_static(agent));
@@ -63,17 +78,25 @@ impl Events {
         common.insert("ce-type", HeaderValue::from_static("procession.record"));
         common.insert("ce-subscription", encoded(subscription.as_bytes()));
         let subscription = percent_encode(subscription.as_bytes(), IN_VALUE).to_string();
-        Self { common, subscription, selected }
+        Self {
+            common,
+            subscription,
+            settings,
+            header_warning: Once::new(),
+            event_warning: Once::new(),
+        }
     }
 
+    /// The headers and the body.
+    ///
     /// `serial` must be greater than that of every earlier request. Fails permanently if the record's key and headers
     /// are too large to send.
-    pub(super) fn headers(
+    pub(super) fn event(
         &self,
         turn: &Turn,
         serial: u64,
         deadline: Option<SystemTime>,
-    ) -> Result<HeaderMap, Failure> {
+    ) -> Result<(HeaderMap, Bytes), Failure> {
         let (stored, id) = (turn.record(), turn.record_id());
         let mut headers = self.common.clone();
         let id_value = ascii(id);
@@ -103,16 +126,39 @@ impl Events {
         if turn.is_redriven() {
             headers.insert(name!("ce-redriven"), HeaderValue::from_static("true"));
         }
-        self.add_key_and_headers(turn, &mut headers)?;
-        if turn.payload().is_empty() {
+        let unwrapped = self.unwrapped(&stored.record)?;
+        let record = unwrapped.as_ref().unwrap_or(&stored.record);
+        self.add_key_and_headers(turn, record, &mut headers)?;
+        if self.settings.names_logs {
+            headers.insert(name!("ce-log"), encoded(turn.log_name().as_bytes()));
+        }
+        let body = record.payload().cloned().unwrap_or_default();
+        if body.is_empty() {
             // The client would omit it, and some servers refuse a POST without one.
             headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        headers.entry(CONTENT_TYPE).or_insert_with(|| content_type(turn.payload()));
-        Ok(headers)
+        headers.entry(CONTENT_TYPE).or_insert_with(|| content_type(&body));
+        Ok((headers, body))
     }
 
-    fn add_key_and_headers(&self, turn: &Turn, headers: &mut HeaderMap) -> Result<(), Failure> {
+    fn unwrapped(&self, record: &Record) -> Result<Option<Record>, Failure> {
+        if self.settings.unwrap_events {
+            return structured::unwrap(record);
+        }
+        if !self.event_warning.is_completed() && structured::is_declared(record) {
+            self.event_warning.call_once(|| note(
+                &"a record is a structured CloudEvent, so an SDK sees either its attributes or the fencing token; set \
+                  `unwrap_events = true` to send one event with both"));
+        }
+        Ok(None)
+    }
+
+    fn add_key_and_headers(
+        &self,
+        turn: &Turn,
+        record: &Record,
+        headers: &mut HeaderMap,
+    ) -> Result<(), Failure> {
         let too_large = |what: &str| {
             Failure::permanent(format!(
                 "cannot send the record: {what}; a request has room for {RECORD_HEADERS_MAX} record headers, and \
@@ -120,24 +166,23 @@ impl Events {
             ))
         };
         let (mut bytes, mut count) = (0, 0);
-        if turn.group().is_some() {
-            let key = encoded(names::of_group(turn.group()).as_bytes());
+        if let Some(key) = turn.group() {
+            // Without the key format: receivers store tokens by this name.
+            let key = encoded(names::exact(key).as_bytes());
             bytes = key.len();
             if bytes > RECORD_BYTES_MAX {
                 return Err(too_large("its key is too long"));
             }
             headers.insert(name!("ce-partitionkey"), key);
         }
-        for (name, value) in turn.headers() {
+        for (name, value) in record.headers() {
             let value = value.unwrap_or_default();
-            let (name, value, replaces) = match standard(name, value) {
-                Some((name, value)) => (name, value, true),
-                None if self.selects(name) => {
-                    let name = percent_encode(name.as_bytes(), IN_NAME);
-                    (format!("record-{name}"), encoded(value), false)
-                }
-                None => continue,
-            };
+            let (name, value, replaces) =
+                match standard(name, value, self.settings.portable_headers) {
+                    Some((name, value)) => (name, value, true),
+                    None if self.selects(name) => (self.record_header(name), encoded(value), false),
+                    None => continue,
+                };
             (bytes, count) = (bytes + name.len() + value.len(), count + 1);
             if bytes > RECORD_BYTES_MAX || count > RECORD_HEADERS_MAX {
                 return Err(too_large(
@@ -154,9 +199,29 @@ impl Events {
         Ok(())
     }
 
+    fn record_header(&self, name: &str) -> String {
+        if self.settings.portable_headers {
+            let words =
+                name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+            return format!("record-{}", Vec::from_iter(words).join("-"));
+        }
+        if name.eq_ignore_ascii_case(ENCODING)
+            || name.contains(|c: char| !c.is_ascii_alphanumeric() && c != '-')
+        {
+            self.header_warning.call_once(|| note(&format!(
+                "the record header {name:?} is sent under a name that proxies and servers may drop or ignore; set \
+                 `portable_headers = true` if your service needs it")));
+        }
+        format!("record-{}", percent_encode(name.as_bytes(), IN_NAME))
+    }
+
     fn selects(&self, name: &str) -> bool {
         !["host", "authorization"].iter().any(|it| name.eq_ignore_ascii_case(it))
-            && self.selected.as_ref().is_none_or(|names| names.iter().any(|it| it == name))
+            && self
+                .settings
+                .record_headers
+                .as_ref()
+                .is_none_or(|names| names.iter().any(|it| it == name))
     }
 }
 
@@ -171,12 +236,16 @@ fn digest(stored: &Stored) -> u64 {
 }
 
 /// The HTTP form of a record header that has one: a CloudEvents attribute, the content type or the trace context.
-fn standard(name: &str, value: &[u8]) -> Option<(String, HeaderValue)> {
+fn standard(name: &str, value: &[u8], with_encoding: bool) -> Option<(String, HeaderValue)> {
     if value.is_empty() {
         return None;
     }
     let plain = ["content-type", "traceparent", "tracestate"];
-    if let Some(name) = plain.into_iter().find(|it| name.eq_ignore_ascii_case(it)) {
+    if let Some(name) = plain
+        .into_iter()
+        .chain(with_encoding.then_some(ENCODING))
+        .find(|it| name.eq_ignore_ascii_case(it))
+    {
         let value = HeaderValue::from_bytes(value.trim_ascii()).ok();
         return Some((name.to_owned(), value.filter(|it| it.to_str().is_ok())?));
     }

@@ -7,18 +7,20 @@ pub(super) mod epochs;
 mod event;
 mod outage;
 mod response;
+mod rotation;
+mod structured;
 mod url;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use procession::{Consumer, Error, Summary, Tokio};
 use tokio::runtime::{self, Runtime};
 
-use self::credentials::Credentials;
+use self::credentials::{CredentialArgs, Credentials};
 pub(super) use self::credentials::{SECRET_VARIABLE, TOKEN_VARIABLE};
 pub(super) use self::endpoint::Endpoint;
+pub(super) use self::event::EventSettings;
 use self::event::Events;
 use self::url::{Url, UrlParser};
 use crate::error::CliError;
@@ -31,12 +33,8 @@ pub(super) struct HttpArgs {
     /// The consumer joins its subscription once the endpoint accepts connections.
     #[arg(long, value_name = "URL", group = "handler", value_parser = UrlParser)]
     http: Option<Url>,
-    /// Read a bearer token from this file instead of PROCESSION_HTTP_TOKEN
-    #[arg(long, value_name = "FILE", requires = "http", conflicts_with = "exec")]
-    http_token_file: Option<PathBuf>,
-    /// Read Standard Webhooks signing secrets from this file instead of PROCESSION_HTTP_SECRET
-    #[arg(long, value_name = "FILE", requires = "http", conflicts_with = "exec")]
-    http_secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
 }
 
 /// What the command line and the configuration file say about requests.
@@ -44,8 +42,7 @@ pub(super) struct HttpArgs {
 pub(super) struct HttpSettings<'a> {
     pub(super) subscription: &'a str,
     pub(super) timeout: Option<Duration>,
-    /// The record headers to send; all if `None`.
-    pub(super) record_headers: Option<Vec<String>>,
+    pub(super) events: EventSettings,
     pub(super) tenant_separator: Option<String>,
     pub(super) threads: usize,
 }
@@ -54,11 +51,9 @@ impl HttpArgs {
     /// `None` without `--http`. Does not connect.
     pub(super) fn open(&self, settings: HttpSettings<'_>) -> Result<Option<Push>, CliError> {
         let Some(url) = self.http.clone() else { return Ok(None) };
-        let HttpSettings { subscription, timeout, record_headers, tenant_separator, threads } =
-            settings;
-        let credentials =
-            Credentials::read(self.http_token_file.as_deref(), self.http_secret_file.as_deref())?;
-        let events = Events::new(subscription, record_headers);
+        let HttpSettings { subscription, timeout, events, tenant_separator, threads } = settings;
+        let credentials = Credentials::read(&self.credentials)?;
+        let events = Events::new(subscription, events);
         let endpoint = Endpoint::new(url, events, credentials, timeout, tenant_separator)?;
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(threads)

@@ -1,0 +1,116 @@
+//! The settings that group records: the order, the ordering key, records without a key, and tenants.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use procession::{AbsentKey, Class, ConsumerBuilder, GroupKey, Order, Policy};
+
+use super::config::{AbsentKeyName, Config, OrderName, tenant_of};
+use crate::output::names;
+
+/// The hashes of recent tenants. The consumer forgets a tenant between its records, but `admin limit` must know it.
+static TENANTS: [AtomicU64; 1 << 14] = [const { AtomicU64::new(0) }; 1 << 14];
+
+pub(super) fn check(config: &Config) -> Result<(), &'static str> {
+    let count = [
+        config.ordering_header.is_some(),
+        config.ordering_key.is_some(),
+        config.ordering_payload.is_some(),
+    ];
+    let count = count.into_iter().filter(|is_set| *is_set).count();
+    if count > 1 {
+        Err("set only one of `ordering_key`, `ordering_payload` and `ordering_header`")
+    } else if orders_by_text(config) && names::key_format().is_some() {
+        Err(
+            "the keys of `ordering_key` and `ordering_payload` are text already; remove the key format",
+        )
+    } else if count == 0 && config.absent_key == Some(AbsentKeyName::Fail) {
+        Err("`absent_key = \"fail\"` needs `ordering_key`, `ordering_payload` or `ordering_header`")
+    } else {
+        Ok(())
+    }
+}
+
+/// Call it after the policies are set.
+pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
+    if let Some(header) = &config.ordering_header {
+        builder = builder.ordering_header(header);
+    }
+    if let Some(format) = config.ordering_key.clone() {
+        builder = builder.ordering_key(format!("key:{format}"), move |record| {
+            format.decode(record.key()?.as_ref()).map(GroupKey::from)
+        });
+    }
+    if let Some(format) = config.ordering_payload.clone() {
+        builder = builder.ordering_key(format!("payload:{format}"), move |record| {
+            format.decode(record.payload()?).map(GroupKey::from)
+        });
+    }
+    builder = match absent_key(config) {
+        // No handler of the CLI fails with this class, so it is always a record without an ordering key.
+        AbsentKeyName::Stop => builder.on_exhausted_of(Class::Corrupt, Policy::Stop),
+        AbsentKeyName::Fail => builder,
+        AbsentKeyName::Serial => builder.absent_key(AbsentKey::Serial),
+        AbsentKeyName::Spread => builder.absent_key(AbsentKey::Spread),
+    };
+    builder = match config.order {
+        OrderName::Key => builder,
+        OrderName::Partition => builder.order(Order::PerPartition),
+    };
+    if config.allow_split_groups {
+        builder = builder.allow_split_groups();
+    }
+    if let Some(separator) = config.tenant_separator.clone() {
+        builder = builder.tenant(format!("before:{separator}"), move |key| {
+            tenant_of(key, &separator).inspect(|tenant| {
+                let (slot, hash) = slot_of(tenant);
+                slot.store(hash, Relaxed);
+            })
+        });
+    }
+    // The names of these functions contain all that their results depend on.
+    match orders_by_text(config)
+        || config.ordering_header.is_some()
+        || config.tenant_separator.is_some()
+    {
+        true => builder.trust_function_names(),
+        false => builder,
+    }
+}
+
+/// What avoids the stop that `error` reports.
+pub(super) fn remedy_for_stop(error: &str, config: &Config) -> &'static str {
+    if absent_key(config) == AbsentKeyName::Stop && error.contains(procession::UNKEYED_GROUP) {
+        "drop the record with `procession skip`, or set `absent_key` to continue without its order"
+    } else if config.order == OrderName::Partition {
+        "set `on_exhausted`"
+    } else {
+        "pass --park"
+    }
+}
+
+pub(super) fn has_seen_tenant(tenant: &GroupKey) -> bool {
+    let (slot, hash) = slot_of(tenant);
+    slot.load(Relaxed) == hash
+}
+
+fn slot_of(tenant: &GroupKey) -> (&'static AtomicU64, u64) {
+    let mut hasher = DefaultHasher::new();
+    tenant.hash(&mut hasher);
+    (&TENANTS[hasher.finish() as usize % TENANTS.len()], hasher.finish())
+}
+
+fn absent_key(config: &Config) -> AbsentKeyName {
+    match config.absent_key {
+        Some(name) => name,
+        None if config.order == OrderName::Partition => AbsentKeyName::Serial,
+        None if config.ordering_header.is_some() => AbsentKeyName::Fail,
+        // A tombstone or a truncate would lose its order with the updates of its entity.
+        None if orders_by_text(config) => AbsentKeyName::Stop,
+        None => AbsentKeyName::Serial,
+    }
+}
+
+const fn orders_by_text(config: &Config) -> bool {
+    config.ordering_key.is_some() || config.ordering_payload.is_some()
+}

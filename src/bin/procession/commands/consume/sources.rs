@@ -1,0 +1,95 @@
+//! The logs that a consumer reads: one log, a list of topics, or the topics that match a pattern.
+
+use procession::ConsumerBuilder;
+
+use super::args::Args;
+use super::config::Config;
+use crate::error::CliError;
+use crate::location::Location;
+
+pub(super) fn are_several(args: &Args) -> bool {
+    args.pattern
+        || matches!(&args.log.location, Location::Kafka { topic, .. } if topic.contains(','))
+}
+
+/// Empty for a pattern that the consumer follows.
+pub(super) async fn locations(args: &Args, config: &Config) -> Result<Vec<Location>, CliError> {
+    let Location::Kafka { brokers, topic } = &args.log.location else {
+        return match args.pattern {
+            true => Err("--pattern needs Kafka, as in 'kafka://HOST:PORT/orders-.*'".into()),
+            false => Ok(vec![args.log.location.clone()]),
+        };
+    };
+    let at = |topic: &str| Location::Kafka { brokers: brokers.clone(), topic: topic.to_owned() };
+    if !args.pattern {
+        let mut topics: Vec<_> = topic.split(',').map(str::trim).collect();
+        topics.sort_unstable();
+        topics.dedup();
+        return Ok(topics.into_iter().map(at).collect());
+    }
+    if !args.until_end && config.controls.is_none() {
+        return Ok(Vec::new());
+    }
+    let is_named =
+        |log: &Location, name: &str| matches!(log, Location::Kafka { topic, .. } if topic == name);
+    let mut topics: Vec<String> = pattern::matching(args).await?;
+    if let Some(controls) =
+        config.controls.as_ref().filter(|log| topics.iter().any(|it| is_named(log, it)))
+    {
+        return Err(format!("the pattern matches {controls}, which is the log of `controls`; narrow it, or use another topic").into());
+    }
+    topics.retain(|name| !config.written_logs().any(|log| is_named(log, name)));
+    match (args.until_end, topics.is_empty()) {
+        (false, _) => Ok(Vec::new()),
+        (true, true) => {
+            Err(format!("no source topic matches {topic:?}; the pattern must match a whole name")
+                .into())
+        }
+        (true, false) => Ok(topics.iter().map(|it| at(it)).collect()),
+    }
+}
+
+/// Subscribes to the topics that match now or later.
+pub(super) async fn follow(args: &Args) -> Result<ConsumerBuilder, CliError> {
+    pattern::subscribe(args).await
+}
+
+#[cfg(feature = "kafka")]
+mod pattern {
+    use procession::{ErrorKind, KafkaOptions, Log};
+
+    use super::{Args, CliError, ConsumerBuilder, Location};
+
+    pub(super) async fn matching(args: &Args) -> Result<Vec<String>, CliError> {
+        match options(args)?.matching().await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            logs => Ok(logs?.iter().map(|log| log.info().name.clone()).collect()),
+        }
+    }
+
+    pub(super) async fn subscribe(args: &Args) -> Result<ConsumerBuilder, CliError> {
+        Ok(options(args)?.subscribe_matching(&*args.subscription).await?)
+    }
+
+    fn options(args: &Args) -> Result<KafkaOptions, CliError> {
+        let Location::Kafka { brokers, topic } = &args.log.location else {
+            unreachable!("`locations` has refused the pattern");
+        };
+        crate::location::kafka_options(brokers, topic, &args.log.client)
+    }
+}
+
+#[cfg(not(feature = "kafka"))]
+mod pattern {
+    use std::future::{Ready, ready};
+
+    pub(super) use self::{refuse as matching, refuse as subscribe};
+    use super::{Args, CliError};
+
+    pub(super) fn refuse<T>(_: &Args) -> Ready<Result<T, CliError>> {
+        ready(Err(
+            "this build of the CLI has no Kafka support; install it with `--features cli,kafka`"
+                .into(),
+        ))
+    }
+}

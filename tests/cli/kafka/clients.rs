@@ -1,0 +1,103 @@
+//! Token commands, the properties of other clients, and several topics.
+
+use std::net::TcpListener;
+
+use procession::KafkaLog;
+use rustix::process::Signal;
+
+use super::{topic, variable};
+use crate::support::Folder;
+
+#[test]
+fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
+    let (folder, silent) = (Folder::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let refuses = |options: &str, content: &str, message: &str| {
+        folder.write("file", content);
+        let ended =
+            folder.run(&format!("cat kafka://{}/t {options}", silent.local_addr().unwrap()));
+        ended.fails(&[message]);
+        assert!(!ended.err.contains("s3cret") && !ended.err.contains("::"), "{ended:?}");
+    };
+    for (script, message) in [
+        ("echo s3cret; echo s3cret >&2; exit 3", "exit status: 3"),
+        ("echo s3cret", "must print a JWT"),
+        (r#"echo '{"token":"s3cret","expires_in":"soon"}'"#, "must print a JWT"),
+        ("yes s3cret", "more than 65536 bytes"),
+        // Its claims are {"exp":1}.
+        ("echo e30.eyJleHAiOjF9.s3cret", "expired"),
+    ] {
+        refuses("--oauth-command sh<file", script, message);
+    }
+    for (properties, message) in [
+        ("security.protocol: SASL_SSL\r\nsasl.mechanism = OAUTHBEARER", "requires --oauth-command"),
+        (
+            "sasl.jaas.config=a.OAuthBearerLoginModule required \\\n clientSecret=\"s3cret\";",
+            "--oauth-command",
+        ),
+        ("sasl.jaas.config=a.PlainLoginModule required password=\"s3cret;", "`sasl.password`"),
+        ("ssl.truststore.password=s3cret", "`ssl.ca.location`"),
+        ("partitioner=random", "consistent_random"),
+        ("group.id=billing", "--subscription"),
+    ] {
+        refuses("--properties file", properties, message);
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_key_of_another_partitioner_is_explained_and_send_warns() {
+    let (folder, name) = (Folder::new(), topic("cli-crc"));
+    let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
+    folder.ok(&format!(
+        "consume {log} --subscription {name} --until-end -X partition.assignment.strategy=range"
+    ));
+    let send = |options: &str| folder.pipe("k\na\n", &format!("send {log} --key k{options}")).err;
+    assert_eq!([(); 2].map(|()| send(" -X partitioner=consistent_random")), ["", ""]);
+    let explain = format!("explain {log} a --subscription {name}");
+    let found = folder.fields(&explain, "unfinished partition routed_partition");
+    assert_eq!(found, serde_json::json!([2, 1, 0]));
+    assert!(send("").contains("-X partitioner=consistent_random"));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
+    let (folder, brokers, group) =
+        (Folder::new(), variable("PROCESSION_KAFKA"), format!("cli-{}", fastrand::u64(..)));
+    let [a, b, park] = [(); 3].map(|()| topic(&group));
+    let park = format!("kafka://{brokers}/{park}");
+    let send = |topic: &str| {
+        folder.pipe("k\n42\n", &format!("send kafka://{brokers}/{topic} --key k")).ok()
+    };
+    let consume = |topics: &str| {
+        format!("consume --json --subscription {group} --park {park} kafka://{brokers}/{topics}")
+    };
+    send(&a);
+    send(&b);
+    let names = folder.ok(&consume(&format!(
+        "{group}.* --pattern --until-end --exec echo $PROCESSION_LOG; exit 65"
+    )));
+    let listed = folder.ok(&format!("parked list --log {park}"));
+    assert!(
+        [&a, &b].iter().all(|it| names.contains(*it) && listed.contains(*it)),
+        "{names} {listed}"
+    );
+    folder.ok(&format!("parked redrive --log {park} --source {b} 42"));
+    assert_eq!(folder.run(&consume(&format!("{b},{a} --until-end"))).column("log_name"), [&*b]);
+
+    let pattern =
+        consume(&format!("{group}.* --pattern -X topic.metadata.refresh.interval.ms=500"));
+    let mut following = folder.start(&pattern);
+    folder.ok(&format!("parked redrive --log {park} 42"));
+    assert!(following.line().contains(&a));
+    let added = topic(&group);
+    send(&added);
+    assert!(following.line().contains(&added));
+    following.signal(Signal::TERM);
+    following.wait().ok();
+
+    let controls = KafkaLog::connect(&brokers, format!("{group}-controls"));
+    controls.create(1.try_into().unwrap(), 1).connect_blocking().unwrap();
+    folder.write("c.toml", format!("controls = 'kafka://{brokers}/{group}-controls'"));
+    folder.refuses(&format!("{pattern} --config c.toml"), 1, "the log of `controls`");
+}
