@@ -1,4 +1,5 @@
 # A service with `procession consume --http` beside it, scaled by KEDA; see docs/http.md. Needs Kubernetes 1.29.
+# Build the image from the Containerfile.
 # Replace the images and the addresses, and create the secret `billing-procession` with the key `admin-token`.
 # Prometheus must load autoscaling.yml, and scrape the port `admin` with that token as its bearer token.
 apiVersion: v1
@@ -7,13 +8,29 @@ metadata:
   name: billing-procession
 data:
   # Create these topics first, the first two with retention.ms=-1.
+  # A request that times out may still run, so the service must check ce-fencingtoken.
   procession.toml: |
     concurrency = 64
     retry_for = "10m"
+    turn_timeout = "25s"
     drain_within = "30s"
+    portable_headers = true
+    unwrap_events = true
     on_exhausted = { park = "kafka://kafka:9092/billing-parked" }
     controls = "kafka://kafka:9092/billing-controls"
     progress_overflow = "kafka://kafka:9092/billing-progress"
+---
+# Resolves to all replicas, so that `procession admin` reaches every partition through any of them.
+apiVersion: v1
+kind: Service
+metadata:
+  name: billing-peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: billing}
+  ports:
+    - {name: admin, port: 9464}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -36,14 +53,18 @@ spec:
       containers:
         - name: procession
           image: registry.example.com/procession:0.1.4
-          command: [procession, consume, "kafka://kafka:9092/orders"]
           args:
+            - consume
+            - kafka://kafka:9092/orders
             - --subscription=billing
             - --http=http://localhost:8080/orders
             - --config=/etc/procession/procession.toml
             - --admin=0.0.0.0:9464
+            - --admin-peer=billing-peers:9464
             - --log-format=json
+          securityContext: {runAsNonRoot: true, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false}
           env:
+            - {name: PROCESSION_ADMIN_URL, value: "127.0.0.1:9464"}
             - name: PROCESSION_ADMIN_TOKEN
               valueFrom:
                 secretKeyRef: {name: billing-procession, key: admin-token}
