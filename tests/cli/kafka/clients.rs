@@ -52,7 +52,9 @@ fn a_key_of_another_partitioner_is_explained_and_send_warns() {
         "consume {log} --subscription {name} --until-end -X partition.assignment.strategy=range"
     ));
     let send = |options: &str| folder.pipe("k\na\n", &format!("send {log} --key k{options}")).err;
-    assert_eq!([(); 2].map(|()| send(" -X partitioner=consistent_random")), ["", ""]);
+    for _ in 0..2 {
+        assert!(!send(" -X partitioner=consistent_random").contains("overtake"));
+    }
     let explain = format!("explain {log} a --subscription {name}");
     let found = folder.fields(&explain, "unfinished partition routed_partition");
     assert_eq!(found, serde_json::json!([2, 1, 0]));

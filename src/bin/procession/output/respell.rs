@@ -42,8 +42,9 @@ fn replace(mut rest: &str, opening: &str, spell: fn(&str) -> String) -> String {
 /// Backslashes are not escaped, so `CORP\nina` is taken for text, unless it has an escape that only binary keys have.
 fn unformatted(shown: &str) -> GroupKey {
     let is_binary = shown.contains("\\u{") || shown.contains("\\x");
-    let binary = is_binary.then(|| unescaped(shown)).filter(|it| it.to_string() == shown);
-    binary.unwrap_or_else(|| shown.into())
+    let key = unescaped(shown);
+    let displayed = key.to_string();
+    if is_binary && displayed == shown { key } else { shown.into() }
 }
 
 /// Quotes are not escaped either, so the key ends at the first one with which it fits the format. 0 if none ends it.
