@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
+use super::keys::has_seen_tenant;
 use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
-use crate::output::info;
+use crate::output::{info, names};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Admin page")]
@@ -45,6 +46,7 @@ impl AdminArgs {
         let Some(address) = &self.admin else { return Ok(None) };
         let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| info(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
+        admin = admin.cli_hooks(names::key_format().map(ToString::to_string), has_seen_tenant);
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }
