@@ -39,7 +39,11 @@ pub(crate) struct ControlFile {
 impl ControlFile {
     pub(crate) fn new(disk: Arc<dyn Disk>, folder: PathBuf, subscription: &str) -> Self {
         let hash = SipHasher13::new().hash(subscription.as_bytes()).as_u128();
-        Self { disk, path: folder.join(format!("{PREFIX}{hash:032x}")), folder }
+        Self::named(disk, folder, &format!("{PREFIX}{hash:032x}"))
+    }
+
+    pub(crate) fn named(disk: Arc<dyn Disk>, folder: PathBuf, name: &str) -> Self {
+        Self { disk, path: folder.join(name), folder }
     }
 
     pub(crate) fn is_on_real_disk(&self) -> bool {

@@ -43,6 +43,7 @@ mod retention;
 mod segment;
 #[cfg_attr(not(unix), path = "socket/unsupported.rs")]
 mod socket;
+mod stored_limits;
 mod sync;
 #[cfg(test)]
 mod tests;

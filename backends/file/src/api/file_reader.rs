@@ -257,7 +257,7 @@ impl Log for FileReader {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        // Retention is a setting of the writer and is not stored.
+        // Retention is a setting of the writer.
         CleanupPolicy::default()
     }
 

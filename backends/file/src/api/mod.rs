@@ -6,6 +6,7 @@ pub(crate) mod file_reader;
 mod guests;
 pub(crate) mod handles;
 pub(crate) mod history;
+mod limits;
 pub(crate) mod log;
 #[cfg(unix)]
 pub(crate) mod members;

@@ -12,8 +12,8 @@ use crate::retention::report::Pin;
 use crate::segment::trims::Trims;
 
 impl FileReader {
-    /// The subscriptions that pin segments, and whether the retention limits are known. Only a running writer knows
-    /// them; without one, every sealed segment counts. For the CLI.
+    /// The subscriptions that pin segments, and whether the retention limits are known. Without a running writer
+    /// or stored limits, every sealed segment counts. For the CLI.
     ///
     /// # Errors
     /// Those of [`store_snapshot`](Self::store_snapshot).
@@ -26,7 +26,11 @@ impl FileReader {
         if sealed.is_empty() {
             return Ok((sealed, true));
         }
-        let Some(policy) = self.writer_policy().await else { return Ok((sealed, false)) };
+        let stored = Some(self.stored_limits()?)
+            .filter(|it| it.retain_for.is_some() || it.retain_bytes.is_some());
+        let Some(policy) = self.writer_policy().await.or(stored) else {
+            return Ok((sealed, false));
+        };
         let (bytes, age) = (policy.retain_bytes, policy.retain_for);
         let unfinished = !policy.keeps_unfinished;
         Ok((pins(RetentionRules { bytes, age, unfinished, expire: None }), true))
@@ -53,16 +57,19 @@ impl FileReader {
         Ok(all.into_iter().map(describe).collect())
     }
 
+    /// The limits that the running writer applies, if there is one.
+    #[doc(hidden)]
     #[cfg(unix)]
-    async fn writer_policy(&self) -> Option<CleanupPolicy> {
+    pub async fn writer_policy(&self) -> Option<CleanupPolicy> {
         let (folder, timeout) = (self.path().to_owned(), super::members::TIMEOUT);
         let ask = move || crate::socket::client::welcome(&folder, timeout);
         let welcome = procession_core::spawn_blocking("ask for the retention limits", ask).await;
         welcome.ok().map(|it| it.cleanup)
     }
 
+    #[doc(hidden)]
     #[cfg(not(unix))]
-    fn writer_policy(&self) -> std::future::Ready<Option<CleanupPolicy>> {
+    pub fn writer_policy(&self) -> std::future::Ready<Option<CleanupPolicy>> {
         std::future::ready(None)
     }
 }

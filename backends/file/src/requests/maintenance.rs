@@ -42,6 +42,8 @@ pub(crate) struct MaintenanceQueue {
     rules: Mutex<RetentionRules>,
     /// Whether the rules are those of other handles.
     adopts_rules: bool,
+    /// The rules while no handle has any.
+    stored: RetentionRules,
 }
 
 /// The work for one step of the maintenance worker.
@@ -56,13 +58,35 @@ impl MaintenanceQueue {
     pub(crate) fn new() -> Self {
         let jobs = Mailbox::default();
         let trims = Mailbox::new(Arc::clone(jobs.parker()));
-        let (retention_requested, pinned, keeps_letters, rules, adopts_rules) = Default::default();
-        Self { jobs, trims, retention_requested, pinned, keeps_letters, rules, adopts_rules }
+        let (retention_requested, pinned, keeps_letters, rules, adopts_rules, stored) =
+            Default::default();
+        Self {
+            jobs,
+            trims,
+            retention_requested,
+            pinned,
+            keeps_letters,
+            rules,
+            adopts_rules,
+            stored,
+        }
     }
 
-    /// A shared primary without rules of its own adopts those of other handles.
-    pub(crate) fn with_rules(self, rules: RetentionRules, is_shared: bool) -> Self {
-        Self { rules: Mutex::new(rules), adopts_rules: is_shared && !rules.is_enabled(), ..self }
+    /// A shared primary without rules of its own adopts those of other handles. It applies the `stored` ones only once it
+    /// knows that they have none.
+    pub(crate) fn with_rules(
+        self,
+        own: RetentionRules,
+        stored: RetentionRules,
+        is_shared: bool,
+    ) -> Self {
+        let rules = if is_shared || own.is_enabled() { own } else { stored };
+        Self {
+            rules: Mutex::new(rules),
+            adopts_rules: is_shared && !own.is_enabled(),
+            stored,
+            ..self
+        }
     }
 
     pub(crate) fn rules(&self) -> RetentionRules {
@@ -72,6 +96,7 @@ impl MaintenanceQueue {
     /// Reports the rules of the handles that are open now.
     #[cfg(unix)]
     pub(crate) fn offer_rules(&self, rules: RetentionRules) {
+        let rules = if rules.is_enabled() { rules } else { self.stored };
         if self.adopts_rules
             && std::mem::replace(&mut *self.rules.lock().ignore_poison(), rules) != rules
         {

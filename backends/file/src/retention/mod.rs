@@ -1,6 +1,5 @@
 //! Decides which segments to delete, and reports what pins the others. Nothing here uses the disk.
 
-#[cfg(unix)]
 mod line;
 pub(crate) mod monitor;
 pub(crate) mod policy;

@@ -26,6 +26,7 @@ use crate::recovery::report::{ProgressAhead, RecoveryReport};
 use crate::requests::mailbox::Mailbox;
 use crate::requests::maintenance::{Job, MaintenanceQueue};
 use crate::requests::read::ReadClient;
+use crate::retention::policy::RetentionRules;
 use crate::segment::checkpoint::Extent;
 use crate::segment::folder::{
     Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
@@ -33,6 +34,7 @@ use crate::segment::folder::{
 use crate::segment::shutdown::CLEAN_SHUTDOWN;
 use crate::segment::stream::SegmentStream;
 use crate::socket::{bind, living_member};
+use crate::stored_limits;
 
 impl OpenOptions {
     /// Opens the log without starting its threads.
@@ -87,7 +89,11 @@ impl OpenOptions {
         // Created after the first segment: a progress store without segments indicates data loss.
         let progress = Arc::new(Mailbox::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);
-        let maintenance = MaintenanceQueue::new().with_rules(self.rules, self.is_shared);
+        let maintenance = MaintenanceQueue::new().with_rules(
+            self.rules,
+            self.stored_limits(&folder, &names)?,
+            self.is_shared,
+        );
         let (maintenance, membership) = (Arc::new(maintenance), LocalMembership::new());
         let context = RetentionContext {
             log: LogUuid::from_u128(meta.log),
@@ -153,7 +159,7 @@ impl OpenOptions {
         let stream = Arc::new(self.stream(folder, &meta, router, true));
         stream.reset(recovered.segments, next);
         report.log(&stream.info.name);
-        if self.rules.is_enabled() {
+        if maintenance.rules().is_enabled() {
             maintenance.request_retention();
         }
         maintenance.add(Job::Spare);
@@ -174,6 +180,13 @@ impl OpenOptions {
         let reads = ReadClient::new(Arc::clone(&stream));
         let handles = Handles { stream, appender, reads, progress, maintenance, membership, clock };
         Ok(Parts { handles, report, listener, lock, writer, progress_writer })
+    }
+
+    fn stored_limits(&self, folder: &Folder, names: &[String]) -> Result<RetentionRules, Error> {
+        match !self.rules.is_enabled() && names.iter().any(|name| name == stored_limits::NAME) {
+            true => stored_limits::read(folder),
+            false => Ok(RetentionRules::default()),
+        }
     }
 
     /// The stream of the log, without segments yet.

@@ -9,6 +9,8 @@ impl OpenOptions {
     /// removes older ones. Default: no limit. If [`retain_for`](Self::retain_for) is also set, a
     /// segment is removed when either limit applies.
     ///
+    /// Without any retention option, the log applies the limits that `procession retention` has stored.
+    ///
     /// Retention runs in the background and removes whole segments. It keeps any segment with a
     /// record that a subscription in this log's progress store has not finished, unless
     /// [`trim_unfinished`](Self::trim_unfinished) is set. Newer, finished segments are still
