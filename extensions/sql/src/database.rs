@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
 
+use crate::running::Running;
+
 /// A supported database: `sqlx::Postgres` or `sqlx::Sqlite`. It cannot be implemented outside this crate.
 pub trait Database: Driver {}
 
@@ -53,7 +55,7 @@ pub trait Driver: sqlx::Database {
     #[doc(hidden)]
     fn script<'a>(
         connection: &'a mut Self::Connection,
-        sql: &'static str,
+        sql: impl sqlx::SqlSafeStr + Send + 'a,
     ) -> BoxFuture<'a, sqlx::Result<()>>;
 
     /// On SQLite, makes the connection's statements fail while `flag` exists and is set.
@@ -116,7 +118,10 @@ macro_rules! driver {
                     sql: &'static str,
                     params: &'a [Param<'a>],
                 ) -> BoxFuture<'a, sqlx::Result<Vec<Self::Row>>> {
-                    Box::pin(query(sql, params).fetch_all(connection))
+                    Box::pin(async move {
+                        let _running = Running(sql);
+                        query(sql, params).fetch_all(connection).await
+                    })
                 }
 
                 fn execute<'a>(
@@ -125,13 +130,14 @@ macro_rules! driver {
                     params: &'a [Param<'a>],
                 ) -> BoxFuture<'a, sqlx::Result<u64>> {
                     Box::pin(async move {
+                        let _running = Running(sql);
                         Ok(query(sql, params).execute(connection).await?.rows_affected())
                     })
                 }
 
                 fn script<'a>(
                     connection: &'a mut Self::Connection,
-                    sql: &'static str,
+                    sql: impl sqlx::SqlSafeStr + Send + 'a,
                 ) -> BoxFuture<'a, sqlx::Result<()>> {
                     Box::pin(async move {
                         sqlx::Executor::execute(connection, sqlx::raw_sql(sql)).await.map(drop)

@@ -11,6 +11,7 @@
     )
 )]
 
+mod abandoned;
 #[cfg(feature = "postgres")]
 #[doc(hidden)]
 pub mod backend;
@@ -19,6 +20,7 @@ mod errors;
 mod inbox;
 mod outbox;
 mod reconcile;
+mod running;
 mod runtime;
 mod schema;
 mod server;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use procession_core::{Error, ErrorKind};
-use sqlx::{Connection, Pool};
+use sqlx::{AssertSqlSafe, Connection, Pool};
 
 use crate::database::{Database, by_dialect};
 use crate::errors::{MIGRATE_HINT, failed};
@@ -17,6 +17,18 @@ pub(crate) const COMPATIBLE: i64 = 6;
 
 /// Includes the wait for another process that migrates.
 const MIGRATE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// PostgreSQL 13 lacks the setting, and a server on Windows refuses it.
+pub(crate) const END_WITH_CLIENT: &str =
+    "DO $$ BEGIN SET LOCAL client_connection_check_interval = '250ms';
+    EXCEPTION WHEN undefined_object OR invalid_parameter_value THEN NULL; END $$";
+
+/// Records the versions of tables that were truncated, or restored without their data. Migration 11 adds this column.
+const RECORD_EMPTIED: &str = "DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('procession_inbox_partitions') AND attname = 'host_epoch') THEN
+        INSERT INTO procession_migrations SELECT generate_series(1, 6) ON CONFLICT (version) DO NOTHING;
+        INSERT INTO procession_additions SELECT generate_series(7, 11) ON CONFLICT (version) DO NOTHING;
+    END IF; END $$";
 
 /// One step of the schema, for applications that run their own migrations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +80,8 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
 /// `Version`.
 ///
 /// # Schemas
-/// On PostgreSQL the tables are in the first schema of the `search_path`, even if a later one has such tables too. The
-/// later ones are used instead, with a warning, if they may hold this pool's data:
+/// On PostgreSQL the tables are in the first schema of the `search_path`, even if a later one has such tables too. If the
+/// first is `public`, the later ones are used. They are also used, with a warning, if they may hold this pool's data:
 ///
 /// - They held data before migration 7, and the first schema already existed then.
 /// - The current role owns them, and the first schema is that role's `"$user"`.
@@ -137,6 +149,7 @@ struct Tables {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
+    /// Or in a later one, if the first is `public`.
     FirstSchema,
     /// In a later schema of the search path, and created by this role before it had a schema.
     OfThisRole,
@@ -166,13 +179,21 @@ async fn upgrade<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<
         let lock =
             "SET LOCAL idle_in_transaction_session_timeout = '60s'; SET LOCAL lock_timeout = 0;
             SELECT pg_advisory_xact_lock(31651020127039852); SET LOCAL lock_timeout TO DEFAULT";
+        DB::script(&mut transaction, by_dialect::<DB>(END_WITH_CLIENT, "SELECT 1")).await?;
         DB::script(&mut transaction, by_dialect::<DB>(lock, "SELECT 1")).await?;
         (tables, is_own) = find_own::<DB>(&mut transaction).await?;
         let own = tables.as_ref().filter(|_| is_own);
-        let applied = version::<DB>(&mut transaction, own).await?.applied;
-        for migration in migrations::<DB>().iter().filter(|it| it.version > applied) {
-            DB::script(&mut transaction, migration.sql).await?;
+        if own.is_some() && version::<DB>(&mut transaction, own).await?.required == 0 {
+            DB::script(&mut transaction, by_dialect::<DB>(RECORD_EMPTIED, "SELECT 1")).await?;
         }
+        let applied = version::<DB>(&mut transaction, own).await?.applied;
+        // One message with the commit, so that a client that freezes keeps no table locked.
+        let missing = migrations::<DB>().into_iter().filter(|it| it.version > applied);
+        let script: String = missing
+            .map(|it| it.sql)
+            .chain([by_dialect::<DB>("COMMIT AND CHAIN", "SELECT 1")])
+            .collect();
+        DB::script(&mut transaction, AssertSqlSafe(script)).await?;
         transaction.commit().await?;
     }
     match tables.filter(|it| it.place != Place::FirstSchema) {
@@ -199,6 +220,7 @@ async fn find<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<Opt
         "SELECT n.nspname::TEXT,
             (SELECT count(*) FROM pg_class WHERE relnamespace = n.oid AND relname = 'procession_additions'),
             CASE WHEN n.nspname = current_schema() THEN 0
+                WHEN current_schema() = 'public' AND has_table_privilege(c.oid, 'SELECT') THEN 0
                 WHEN current_schema() = current_user AND pg_get_userbyid(c.relowner) = current_user THEN 1
                 WHEN has_table_privilege(c.oid, 'SELECT') THEN 2
                 ELSE 3 END::BIGINT

@@ -12,6 +12,7 @@ use futures_intrusive::sync::SharedSemaphoreReleaser;
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
+use crate::abandoned::within_or_cancel;
 use crate::database::{Database, Dialect};
 use crate::errors::{Damage, damage};
 use crate::runtime::{spawn, timeout};
@@ -69,10 +70,15 @@ impl<DB: Database> Session<DB> {
     where
         F: Future<Output = sqlx::Result<T>> + Send + 'a,
     {
-        let Self { connection, damage: worst, .. } = self;
+        let Self { pool, connection, damage: worst, .. } = self;
         let statements = statements(connection.as_deref_mut().expect("it is taken only on drop"));
         Box::pin(async move {
-            let result = within::<DB, _>(limit, statements).await;
+            let result = match DB::DIALECT {
+                Dialect::Sqlite => statements.await,
+                Dialect::Postgres => within_or_cancel(pool, limit, statements)
+                    .await
+                    .unwrap_or_else(|| Err(timed_out(limit))),
+            };
             result.inspect_err(|error| *worst = damage(error).max(*worst))
         })
     }
