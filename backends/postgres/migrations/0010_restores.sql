@@ -7,6 +7,12 @@ SELECT set_config('procession.search_path', current_setting('search_path'), true
     set_config('search_path', relnamespace::regnamespace || ', pg_temp', true)
 FROM pg_class WHERE oid = 'procession_logs'::regclass;
 
+-- One statement, so that nothing is applied by a client that continues after an error.
+DO $migration$ BEGIN
+IF (current_setting('procession.search_path', true) <> '') IS NOT TRUE THEN
+    RAISE 'apply this file in one transaction, for example with psql -1' USING ERRCODE = '25P01';
+END IF;
+
 -- 1. The origin
 
 -- Tells apart copies whose tables have the same OIDs. A copy of a template is another database. Reloaded data has another
@@ -152,8 +158,9 @@ BEGIN
 END
 $$;
 
-SELECT procession_log_adopt(VARIADIC ARRAY(SELECT 'procession_log_' || unnest('{copy, first_copy, has_jumped, used_end, routing}'::TEXT[])));
+PERFORM procession_log_adopt(VARIADIC ARRAY(SELECT 'procession_log_' || unnest('{copy, first_copy, has_jumped, used_end, routing}'::TEXT[])));
 
 INSERT INTO procession_log_migrations VALUES (10);
+END $migration$;
 
 SELECT set_config('search_path', current_setting('procession.search_path'), true);

@@ -75,6 +75,7 @@ DECLARE
 BEGIN
     -- The progress of a log that was dropped may still be committed.
     IF EXISTS (SELECT FROM procession_logs WHERE id = p_log) THEN
+        PERFORM procession_log_lock_ticks();
         t := procession_log_state(p_log);
     END IF;
     IF procession_log_has_lost(t, p_seen) OR p_started_us <> procession_log_started()

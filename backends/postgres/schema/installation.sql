@@ -84,3 +84,31 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- The version of tables that were truncated, or restored without their data. It fails if only some were. Each migration
+-- replaces this function.
+CREATE FUNCTION procession_log_emptied_version()
+RETURNS bigint
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_raise_emptied()
+    WHERE EXISTS (SELECT FROM procession_logs) OR EXISTS (SELECT FROM procession_log_ticks);
+    RETURN 11;
+END
+$$;
+
+-- Gives emptied tables the rows that the migrations insert.
+CREATE FUNCTION procession_log_seed()
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- Waits for another caller. It fails during pg_restore, which adds the keys after the data.
+    INSERT INTO procession_log_slot VALUES (0, 0) ON CONFLICT (slot) DO NOTHING;
+    IF FOUND THEN
+        INSERT INTO procession_log_migrations SELECT generate_series(1, procession_log_emptied_version()) ON CONFLICT DO NOTHING;
+        INSERT INTO procession_log_identity SELECT gen_random_uuid() WHERE NOT EXISTS (SELECT FROM procession_log_identity);
+        INSERT INTO procession_log_origins VALUES (procession_log_origin(), 0) ON CONFLICT DO NOTHING;
+        INSERT INTO procession_log_sweeps (time_ms) VALUES (0) ON CONFLICT DO NOTHING;
+    END IF;
+END
+$$;

@@ -45,7 +45,7 @@ BEGIN
     IF (octet_length(p_name) BETWEEN 1 AND 255) IS NOT TRUE THEN
         RAISE 'use a name of 1 to 255 bytes' USING ERRCODE = '22023';
     END IF;
-    PERFORM procession_log_raise_emptied() WHERE NOT EXISTS (SELECT FROM procession_log_slot);
+    PERFORM procession_log_seed() WHERE NOT EXISTS (SELECT FROM procession_log_slot);
     INSERT INTO procession_logs (name) VALUES (p_name) ON CONFLICT (name) DO NOTHING RETURNING id INTO t.log;
     IF t.log IS NULL THEN
         RETURN (SELECT id FROM procession_logs WHERE name = p_name);

@@ -71,6 +71,7 @@ BEGIN
         -- A crash must not take a lease back.
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
+    LOCK TABLE procession_log_heartbeats, procession_log_members, procession_log_owners IN ROW EXCLUSIVE MODE;
     PERFORM pg_advisory_xact_lock(
         'procession_log_members'::regclass::oid::INT, (procession_log_hash(p_subscription) % 2147483648)::INT);
 END

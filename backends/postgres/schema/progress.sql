@@ -108,7 +108,7 @@ $$;
 -- Equal for two connections if one transaction can write the logs of both. A failover does not change it.
 CREATE FUNCTION procession_log_home()
 RETURNS text
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
+LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT AS $$
     SELECT concat_ws('/', id, current_database()) FROM procession_log_identity
 $$;
 

@@ -20,7 +20,7 @@ CREATE FUNCTION procession_log_read(p_log integer, p_partitions integer[], p_fro
 RETURNS TABLE("offset" bigint, routing integer, time_ms bigint, timestamp_ms bigint, key bytea, headers bytea, payload
     bytea)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_sort TO 'off' SET jit TO 'off' SET
-    plan_cache_mode TO 'force_generic_plan' AS $$
+    plan_cache_mode TO 'force_generic_plan' SET lock_timeout TO '10s' AS $$
 DECLARE
     v_ends BIGINT[] := (procession_log_state(p_log)).ends;
     v_oldest procession_log_segments;

@@ -36,22 +36,24 @@ CREATE TABLE procession_log_sweeps (
 -- Moves the earliest offsets past the oldest segment if retention allows it, and returns whether it did.
 CREATE FUNCTION procession_log_trim(p_log integer)
 RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_sort TO 'off' SET jit TO 'off' AS $$
 DECLARE
-    v_oldest RECORD;
+    l procession_logs;
+    v_oldest procession_log_segments;
+    v_next procession_log_segments;
 BEGIN
-    SELECT * INTO v_oldest FROM procession_log_expired(p_log) LIMIT 1;
-    IF NOT FOUND THEN
+    SELECT * INTO l FROM procession_logs WHERE id = p_log;
+    SELECT * INTO v_oldest FROM procession_log_segments WHERE log = p_log ORDER BY segment LIMIT 1;
+    SELECT * INTO v_next FROM procession_log_segments WHERE log = p_log AND segment > v_oldest.segment ORDER BY segment LIMIT 1;
+    IF NOT FOUND OR NOT procession_log_follows_expired(l, v_next, (procession_log_state(p_log)).bytes) THEN
         RETURN false;
-    ELSIF NOT (SELECT trim_unfinished FROM procession_logs WHERE id = p_log)
-        AND EXISTS (SELECT FROM procession_log_unfinished(p_log, v_oldest.starts, v_oldest.ends))
-    THEN
+    ELSIF NOT l.trim_unfinished AND EXISTS (SELECT FROM procession_log_unfinished(p_log, v_oldest.starts, v_next.starts)) THEN
         RETURN false;
     END IF;
     WITH removed AS (DELETE FROM procession_log_segments WHERE log = p_log AND segment = v_oldest.segment RETURNING *)
     INSERT INTO procession_log_removals
     SELECT log, segment, n - 1, has_table, coalesce(low, 0), high
-    FROM removed, unnest(v_oldest.starts, v_oldest.ends) WITH ORDINALITY u (low, high, n) WHERE coalesce(low, 0) < high;
+    FROM removed, unnest(v_oldest.starts, v_next.starts) WITH ORDINALITY u (low, high, n) WHERE coalesce(low, 0) < high;
     RETURN true;
 END
 $$;
@@ -62,9 +64,11 @@ RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan TO 'off' SET enable_bitmapscan TO
     'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
 DECLARE
-    t procession_log_ticks := procession_log_state(p_log);
+    t procession_log_ticks;
     l procession_logs;
 BEGIN
+    LOCK TABLE procession_log_ticks, procession_log_segments, procession_log_removals IN ROW EXCLUSIVE MODE;
+    t := procession_log_state(p_log);
     -- One process at a time.
     IF NOT pg_try_advisory_xact_lock('procession_logs'::regclass::oid::INT, -p_log) THEN
         RETURN false;
@@ -84,6 +88,7 @@ BEGIN
             PERFORM procession_log_save(procession_log_begin_segment(procession_log_lock(p_log)));
         END IF;
     END IF;
+    LOCK TABLE procession_log_sweeps, procession_log_keys IN ROW EXCLUSIVE MODE;
     RETURN procession_log_sweep();
 END
 $$;
@@ -241,7 +246,7 @@ $$;
 CREATE FUNCTION procession_log_due(p_logs integer[])
 RETURNS SETOF integer
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit TO 'off' SET plan_cache_mode TO
-    'force_generic_plan' AS $$
+    'force_generic_plan' SET enable_sort TO 'off' SET enable_seqscan TO 'off' SET enable_bitmapscan TO 'off' AS $$
 BEGIN
     RETURN QUERY
     SELECT n::INT FROM (
@@ -260,29 +265,24 @@ $$;
 -- The subscriptions that keep expired segments. Segments are removed in order, so each keeps all from its first on.
 CREATE FUNCTION procession_log_retention_holds(p_log integer)
 RETURNS TABLE(subscription bytea, bytes bigint, has_members boolean)
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql STABLE SET enable_sort TO 'off' AS $$
 DECLARE
     l procession_logs;
-    s RECORD;
-    v_left BYTEA[];
+    v_oldest procession_log_segments;
+    v_kept procession_log_segments;
 BEGIN
     SELECT * INTO l FROM procession_logs WHERE id = p_log;
     IF NOT FOUND OR l.trim_unfinished OR num_nonnulls(l.retain_ms, l.retain_bytes) = 0 THEN
         RETURN;
     END IF;
-    FOR s IN
-        SELECT starts, ends, first_value(ends) OVER w AS last_ends, sum(e.bytes) OVER w AS kept
-        FROM procession_log_expired(p_log) e WINDOW w AS (ORDER BY segment DESC) ORDER BY segment
-    LOOP
-        v_left := coalesce(v_left, ARRAY(SELECT procession_log_unfinished(p_log, s.starts, s.last_ends)));
-        EXIT WHEN cardinality(v_left) = 0;
-        FOR subscription IN SELECT it FROM procession_log_unfinished(p_log, s.starts, s.ends) it WHERE it = ANY (v_left) LOOP
-            v_left := array_remove(v_left, subscription);
-            bytes := s.kept;
-            has_members := EXISTS (SELECT FROM procession_log_leaseholders(subscription) WHERE l.uuid = ANY (logs));
-            RETURN NEXT;
-        END LOOP;
-    END LOOP;
+    SELECT * INTO v_oldest FROM procession_log_segments WHERE log = p_log ORDER BY segment LIMIT 1;
+    v_kept := procession_log_after_expired(l, v_oldest, NULL);
+    RETURN QUERY
+    SELECT it, v_kept.bytes_before - needed.bytes_before,
+        EXISTS (SELECT FROM procession_log_leaseholders(it) WHERE l.uuid = ANY (logs))
+    FROM procession_log_unfinished(p_log, v_oldest.starts, v_kept.starts) it, procession_log_after_expired(l, v_oldest, ARRAY(
+        SELECT p.next FROM generate_series(0, cardinality(v_kept.starts) - 1) n
+        LEFT JOIN procession_log_progress p ON (p.log, p.subscription, p.partition) = (l.uuid, it, n) ORDER BY n)) needed;
 END
 $$;
 
@@ -332,7 +332,7 @@ $$;
 -- of its subscription stays if that is removed. A letter proves nothing, because it may have been forwarded.
 CREATE FUNCTION procession_log_has_letters(p_log integer)
 RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql STABLE SET enable_sort TO 'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
 DECLARE
     s procession_log_segments;
     v_headers BYTEA;
@@ -350,5 +350,38 @@ BEGIN
         END IF;
     END LOOP;
     RETURN false;
+END
+$$;
+
+-- Whether the log's limits would remove all segments before `s`. `p_bytes` is the `bytes` of its state.
+CREATE FUNCTION procession_log_follows_expired(l procession_logs, s procession_log_segments, p_bytes bigint)
+RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT (s.time_ms <= procession_log_now() - l.retain_ms OR s.bytes_before <= p_bytes - l.retain_bytes) IS TRUE
+$$;
+
+-- The oldest segment that would stay if retention waited only for the offsets `p_nexts`, or for none if that is NULL.
+-- It searches from the segment `s` on, by halving. Segments have consecutive numbers.
+CREATE FUNCTION procession_log_after_expired(l procession_logs, s procession_log_segments, p_nexts bigint[])
+RETURNS procession_log_segments
+LANGUAGE plpgsql STABLE SET enable_seqscan TO 'off' AS $$
+DECLARE
+    t procession_log_ticks := procession_log_state(l.id);
+    v_high BIGINT := t.segment;
+    v_middle BIGINT;
+    m procession_log_segments;
+BEGIN
+    WHILE s.segment < v_high LOOP
+        v_middle := (s.segment + v_high + 1) / 2;
+        SELECT * INTO m FROM procession_log_segments WHERE log = l.id AND segment = v_middle;
+        IF procession_log_follows_expired(l, m, t.bytes) AND (p_nexts IS NULL OR NOT EXISTS (
+            SELECT FROM unnest(s.starts, m.starts, p_nexts) u (low, high, next) WHERE greatest(next, low, 0) < high))
+        THEN
+            s := m;
+        ELSE
+            v_high := v_middle - 1;
+        END IF;
+    END LOOP;
+    RETURN s;
 END
 $$;

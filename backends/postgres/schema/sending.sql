@@ -30,6 +30,19 @@ CREATE INDEX procession_log_staged_by_xid ON procession_log_staged USING btree (
 CREATE TRIGGER procession_log_set_xid BEFORE INSERT ON procession_log_staged FOR EACH ROW EXECUTE FUNCTION procession_log_set_xid();
 ALTER TABLE procession_log_staged ENABLE REPLICA TRIGGER procession_log_set_xid;
 
+-- The records that open transactions have sent with `at_commit`. No row is ever committed.
+CREATE TABLE procession_log_deferred (
+    xid bigint NOT NULL,
+    id bigint NOT NULL,
+    hash bigint NOT NULL,
+    log integer NOT NULL,
+    key bytea NOT NULL,
+    headers bytea NOT NULL,
+    payload bytea,
+    PRIMARY KEY (xid, id)
+) WITH (vacuum_truncate=false);
+CREATE CONSTRAINT TRIGGER procession_log_stage_deferred AFTER INSERT ON procession_log_deferred DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION procession_log_stage_deferred();
+
 -- The first eight bytes of the key's SHA-256, big-endian, without the highest bit. Modulo the count, its partition.
 CREATE FUNCTION procession_log_hash(key bytea)
 RETURNS bigint
@@ -130,6 +143,8 @@ DECLARE
     v_used BIGINT;
     v_period BIGINT;
 BEGIN
+    -- Before the read, or the insert that follows could deadlock with REINDEX.
+    LOCK TABLE procession_log_staged IN ROW EXCLUSIVE MODE;
     IF current_setting('transaction_isolation') <> 'serializable' THEN
         v_id := nextval('procession_log_ids');
         SELECT id INTO v_used FROM procession_log_staged WHERE log = p_log AND id >= v_id ORDER BY id DESC LIMIT 1;
@@ -171,5 +186,231 @@ LANGUAGE plpgsql AS $$
 BEGIN
     NEW.xid := pg_current_xact_id()::TEXT::BIGINT;
     RETURN NEW;
+END
+$$;
+
+-- Encodes a JSON object as `Headers` does: each name and value follows its length, of 2 and 4 bytes, little-endian.
+CREATE FUNCTION procession_log_encode_headers(p_headers jsonb)
+RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    v_encoded BYTEA := '';
+    v_name BYTEA; v_value BYTEA; v_lengths BYTEA;
+BEGIN
+    IF jsonb_typeof(p_headers) <> 'object' THEN
+        RAISE 'the headers are a JSON %; pass an object, such as {"type": "paid"}', jsonb_typeof(p_headers) USING ERRCODE = '22023';
+    END IF;
+    FOR v_name, v_value IN SELECT convert_to(key, 'UTF8'), convert_to(value, 'UTF8') FROM jsonb_each_text(p_headers) LOOP
+        IF length(v_name) > 65535 THEN
+            RAISE 'a header name exceeds 65535 bytes; shorten it' USING ERRCODE = '54000';
+        ELSIF v_name LIKE 'procession-%' AND v_name NOT IN ('procession-event-id', 'procession-schema') THEN
+            -- A role that may only send must not write the control records of a park log.
+            RAISE 'the header % is reserved; rename it', convert_from(v_name, 'UTF8') USING ERRCODE = '22023';
+        END IF;
+        v_lengths := int4send(length(v_name)) || int4send(coalesce(length(v_value), -1));
+        v_encoded := v_encoded || substr(v_lengths, 4, 1) || substr(v_lengths, 3, 1) || v_name
+            || substr(v_lengths, 8, 1) || substr(v_lengths, 7, 1) || substr(v_lengths, 6, 1) || substr(v_lengths, 5, 1)
+            || coalesce(v_value, '');
+    END LOOP;
+    RETURN v_encoded;
+END
+$$;
+
+-- Stages the transaction's deferred records. It locks all their keys in one order, so that two commits cannot deadlock.
+CREATE FUNCTION procession_log_stage_deferred()
+RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan TO 'off' SET enable_bitmapscan TO
+    'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
+BEGIN
+    -- The call for the first row stages all.
+    IF NOT EXISTS (SELECT FROM procession_log_deferred WHERE xid = NEW.xid AND id = NEW.id) THEN
+        RETURN NULL;
+    END IF;
+    INSERT INTO procession_log_keys SELECT DISTINCT log, hash FROM procession_log_deferred WHERE xid = NEW.xid AND id >= NEW.id
+    ORDER BY log, hash ON CONFLICT (log, hash) DO UPDATE SET log = excluded.log WHERE false;
+    PERFORM procession_log_next_id(log) FROM procession_log_deferred WHERE xid = NEW.xid AND id >= NEW.id GROUP BY log;
+    WITH taken AS (DELETE FROM procession_log_deferred WHERE xid = NEW.xid AND id >= NEW.id RETURNING *)
+    INSERT INTO procession_log_staged (xid, hash, timestamp_ms, log, key, headers, payload)
+    SELECT xid, hash, procession_log_now(), log, key, headers, payload FROM taken ORDER BY id;
+    RETURN NULL;
+END
+$$;
+
+-- Does the work of procession_send_record, whose variants convert the key and the payload.
+CREATE FUNCTION procession_log_send(p_log text, p_key bytea, p_payload bytea, p_headers jsonb, p_at_commit boolean)
+RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    v_log INT; v_bytes_max INT; v_id BIGINT;
+    v_xid BIGINT := pg_current_xact_id()::TEXT::BIGINT;
+    v_hash BIGINT := procession_log_hash(p_key);
+    v_headers BYTEA := CASE WHEN p_headers <> 'null' THEN procession_log_encode_headers(p_headers) ELSE '' END;
+BEGIN
+    SELECT id, record_bytes_max INTO v_log, v_bytes_max FROM procession_logs WHERE name = p_log;
+    IF v_log IS NULL THEN
+        RAISE 'log % does not exist; create it with `procession create`, or SELECT procession_log_create(%, 8)',
+            quote_nullable(p_log), quote_nullable(p_log) USING ERRCODE = '42704';
+    ELSIF p_key IS NULL THEN
+        RAISE 'the record has no key; add one' USING ERRCODE = '22004';
+    ELSIF length(p_key)::BIGINT + length(v_headers) + coalesce(length(p_payload), 0) > v_bytes_max THEN
+        RAISE 'the record exceeds the limit of % bytes; store the payload elsewhere', v_bytes_max USING ERRCODE = '54000';
+    END IF;
+    -- Tools that load data turn triggers off. The record is then staged at once.
+    IF p_at_commit AND current_setting('session_replication_role') <> 'replica' THEN
+        INSERT INTO procession_log_deferred
+        SELECT v_xid, nextval('procession_log_ids'), v_hash, v_log, p_key, v_headers, p_payload FROM pg_trigger
+        WHERE tgrelid = 'procession_log_deferred'::regclass AND tgname = 'procession_log_stage_deferred' AND tgenabled = 'O';
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
+    -- The id is taken after the key's lock, so a key's ids ascend in commit order.
+    INSERT INTO procession_log_keys VALUES (v_log, v_hash) ON CONFLICT (log, hash) DO UPDATE SET log = v_log WHERE false;
+    v_id := procession_log_next_id(v_log);
+    INSERT INTO procession_log_staged VALUES (v_id, v_xid, v_hash, procession_log_now(), v_log, p_key, v_headers, p_payload);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bigint, payload bytea, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), payload, headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bigint, payload json, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bigint, payload jsonb, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bigint, payload text, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bytea, payload bytea, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, key, payload, headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bytea, payload json, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, key, convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bytea, payload jsonb, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, key, convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key bytea, payload text, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, key, convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key text, payload bytea, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), payload, headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key text, payload json, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key text, payload jsonb, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key text, payload text, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key uuid, payload bytea, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), payload, headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key uuid, payload json, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key uuid, payload jsonb, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
+END
+$$;
+
+CREATE FUNCTION procession_send_record(log text, key uuid, payload text, headers jsonb DEFAULT NULL::jsonb, at_commit
+    boolean DEFAULT false)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_log_send(log, convert_to(key::TEXT, 'UTF8'), convert_to(payload::TEXT, 'UTF8'), headers, at_commit);
 END
 $$;

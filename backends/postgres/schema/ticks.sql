@@ -67,6 +67,7 @@ BEGIN
         -- Readers must not see an offset that a crash could take back.
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
+    LOCK TABLE procession_log_ticks, procession_log_segments, procession_log_staged, procession_log_appends IN ROW EXCLUSIVE MODE;
     PERFORM pg_advisory_xact_lock('procession_logs'::regclass::oid::INT, p_log);
     t := procession_log_state(p_log);
     IF t.origin = v_origin AND t.server = pg_postmaster_start_time() THEN
@@ -91,7 +92,7 @@ $$;
 CREATE FUNCTION procession_log_tick(p_log integer, p_page integer DEFAULT 10000)
 RETURNS procession_log_ticks
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan TO 'off' SET enable_bitmapscan TO
-    'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
+    'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' SET work_mem TO '32MB' AS $$
 DECLARE
     t procession_log_ticks := procession_log_lock(p_log);
     v_bytes_max CONSTANT BIGINT := 8388608;
@@ -207,9 +208,12 @@ RETURNS TABLE(tick bigint, routing integer, partitions integer, ends bigint[], i
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan TO 'off' SET enable_bitmapscan TO
     'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
 DECLARE
-    t procession_log_ticks := procession_log_state(p_log);
-    v_has_work BOOLEAN := procession_log_has_work(t, procession_log_origin());
+    t procession_log_ticks;
+    v_has_work BOOLEAN;
 BEGIN
+    LOCK TABLE procession_log_ticks, procession_log_segments, procession_log_staged IN ROW EXCLUSIVE MODE;
+    t := procession_log_state(p_log);
+    v_has_work := procession_log_has_work(t, procession_log_origin());
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'this function needs READ COMMITTED' USING ERRCODE = '25000';
     END IF;
@@ -220,8 +224,14 @@ BEGIN
     END IF;
     is_complete := true;
     IF v_has_work THEN
-        is_complete := (procession_log_lock(p_log)).page_id IS NULL;
-        t := procession_log_tick(p_log);
+        t := procession_log_lock(p_log);
+        is_complete := t.page_id IS NULL;
+        -- After a restart, a log is paging even without a backlog.
+        IF NOT is_complete AND EXISTS (SELECT FROM procession_log_page(t, 1)) THEN
+            t := procession_log_tick_backlog(t);
+        ELSE
+            t := procession_log_tick(p_log);
+        END IF;
     END IF;
     RETURN QUERY SELECT t.tick, t.routing, t.partitions, t.ends, t.page_id IS NOT NULL, is_complete AND t.page_id IS NULL;
 END
@@ -385,4 +395,64 @@ BEGIN
         RETURN QUERY SELECT t.tick, t.routing, t.partitions, t.ends, t.page_id IS NOT NULL, false FROM procession_log_state(p_log) t;
     END IF;
 END
+$$;
+
+-- Takes the lock for writing before the table is read, which avoids a deadlock with REINDEX. A STABLE function cannot.
+CREATE FUNCTION procession_log_lock_ticks()
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    LOCK TABLE procession_log_ticks IN ROW EXCLUSIVE MODE;
+END
+$$;
+
+-- A tick for a further page of a backlog. If that fills the disk, up to 4 MiB stay free for claims, retention and vacuum.
+CREATE FUNCTION procession_log_tick_backlog(t procession_log_ticks)
+RETURNS procession_log_ticks
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_work_mem TEXT := current_setting('work_mem');
+    v_reserves REFCURSOR[] := '{}';
+    v_reserve REFCURSOR;
+    v_full TEXT;
+BEGIN
+    -- SQL cannot ask for the free space. So cursors occupy some with temporary files.
+    PERFORM set_config('work_mem', '64kB', true);
+    FOR n IN 1 .. 16 LOOP
+        BEGIN
+            v_reserve := NULL;
+            OPEN v_reserve FOR SELECT * FROM unnest(array_fill(repeat(' ', 8000), '{32}'));
+            MOVE LAST IN v_reserve;
+            v_reserves := v_reserves || v_reserve;
+        EXCEPTION WHEN insufficient_resources THEN
+            EXIT;
+        END;
+    END LOOP;
+    PERFORM set_config('work_mem', v_work_mem, true);
+    BEGIN
+        -- Each page is a segment, so that retention can remove it once it is finished.
+        IF EXISTS (SELECT FROM procession_log_segments WHERE log = t.log AND segment = t.segment AND bytes_before < t.bytes) THEN
+            PERFORM procession_log_save(procession_log_begin_segment(t));
+        END IF;
+        t := procession_log_tick(t.log);
+    EXCEPTION WHEN disk_full THEN
+        v_full := SQLERRM;
+    END;
+    -- An error would release the log's lock before the files, and the next tick would fill their space.
+    FOREACH v_reserve IN ARRAY v_reserves LOOP
+        CLOSE v_reserve;
+    END LOOP;
+    IF v_full IS NOT NULL THEN
+        RAISE disk_full USING MESSAGE = v_full;
+    END IF;
+    RETURN t;
+END
+$$;
+
+-- Like procession_log_poll, but it moves no records. It returns no row if the log has lost the tick `p_seen`.
+CREATE FUNCTION procession_log_peek(p_log integer, p_seen bigint)
+RETURNS TABLE(tick bigint, routing integer, partitions integer, ends bigint[], is_paging boolean, is_complete boolean)
+LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    SELECT tick, routing, partitions, ends, page_id IS NOT NULL, false FROM procession_log_lock(p_log) t
+    WHERE NOT procession_log_has_lost(t, p_seen)
 $$;

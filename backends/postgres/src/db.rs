@@ -8,7 +8,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
-use procession_sql::backend::{on_connection, sleep, spawn};
+use procession_sql::backend::{Running, message, on_connection, sleep, spawn};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
 
@@ -94,6 +94,10 @@ impl Db {
         self.pool.connect_options()
     }
 
+    pub(crate) const fn pool(&self) -> &PgPool {
+        &self.pool
+    }
+
     /// Whether the application has closed the pool.
     pub(crate) fn is_closed(&self) -> bool {
         self.pool.is_closed()
@@ -131,10 +135,20 @@ impl Db {
         operation: String,
         statement: Statement,
     ) -> Result<Vec<PgRow>, Error> {
+        self.retry_if(Error::is_retryable, operation, statement).await
+    }
+
+    /// Like [`retry`](Self::retry), for the errors that `is_retried` selects.
+    pub(crate) async fn retry_if(
+        &self,
+        is_retried: fn(&Error) -> bool,
+        operation: String,
+        statement: Statement,
+    ) -> Result<Vec<PgRow>, Error> {
         let mut backoff = Backoff::new();
         loop {
             match self.run(operation.clone(), statement.clone()).await {
-                Err(error) if error.is_retryable() && !backoff.is_exhausted() => {
+                Err(error) if is_retried(&error) && !backoff.is_exhausted() => {
                     self.sleep(backoff.next_delay()).await;
                 }
                 result => return result,
@@ -233,6 +247,7 @@ impl Statement {
         is_strict: bool,
     ) -> sqlx::Result<Vec<PgRow>> {
         let arguments = self.arguments.map_err(|error| sqlx::Error::Encode(error.into()))?;
+        let _running = Running(self.sql);
         let query = sqlx::query_with(self.sql, arguments);
         if !is_strict {
             return query.fetch_all(connection).await;
@@ -308,7 +323,7 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
         }
         _ => None,
     };
-    let message = database.map(|it| it.message().to_owned());
+    let message = message(&error);
     if let Some((kind, message)) = kind.zip(message.clone()) {
         return Error::new(kind, operation).with_hint(message).caused_by(error);
     }
@@ -320,7 +335,7 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     }
 }
 
-pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; check the `search_path`, create a log, or call `procession::postgres::migrate`";
+pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; check the `search_path`, create a log, run `procession migrate`, or call `procession::postgres::migrate`";
 
 pub(crate) fn runtime_gone() -> Error {
     Error::new(ErrorKind::Closed, "use a PostgreSQL log")

@@ -14,6 +14,8 @@ mod members;
 mod options;
 mod per_pool;
 mod schema;
+#[doc(hidden)]
+pub mod setup;
 mod store;
 mod transactions;
 mod url;

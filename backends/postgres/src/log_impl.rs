@@ -56,6 +56,10 @@ impl Log for PostgresLog {
         read::ends(&self.handle.shared, at).await
     }
 
+    async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
+        read::end(&self.handle.shared, partition, at).await
+    }
+
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
         let shared = &self.handle.shared;
         let statement = Statement::new("SELECT FROM procession_log_resize($1, $2)")

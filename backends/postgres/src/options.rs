@@ -32,6 +32,7 @@ pub struct PostgresOptions {
     target: Result<(Source, String), Error>,
     partitions: u32,
     must_exist: bool,
+    keeps_schema: bool,
     lease: Duration,
     record_bytes_max: Option<usize>,
     segment_bytes: Option<u64>,
@@ -76,6 +77,7 @@ impl PostgresOptions {
             target,
             partitions: 8,
             must_exist: false,
+            keeps_schema: false,
             lease: Duration::from_secs(10),
             record_bytes_max: None,
             segment_bytes: None,
@@ -97,6 +99,13 @@ impl PostgresOptions {
     pub const fn must_exist(mut self) -> Self {
         self.must_exist = true;
         self
+    }
+
+    /// Like `must_exist`, but it upgrades no tables, so appends may fail. For the reading commands of the CLI.
+    #[doc(hidden)]
+    pub const fn keep_schema(mut self) -> Self {
+        self.keeps_schema = true;
+        self.must_exist()
     }
 
     /// How long a silent consumer keeps its partitions, from 100 ms to 24 hours; 10 s by default.
@@ -172,8 +181,9 @@ impl PostgresOptions {
         };
         let db = Db::new(&pool).await?;
         match self.must_exist {
+            true if self.keeps_schema => schema::check_readable(&pool).await?,
             true => schema::migrate_existing(&pool).await?,
-            false => schema::migrate(&pool).await?,
+            false => schema::migrate_for_log(&pool).await?,
         }
         let statement = Statement::new(
             "SELECT id, uuid::TEXT, record_bytes_max, retain_ms, retain_bytes, trim_unfinished, gen_random_uuid()::TEXT,
@@ -209,7 +219,7 @@ impl PostgresOptions {
         cleanup.keeps_unfinished = !column::<bool>(row, 5)?;
 
         let shared = Arc::new(Shared::new(db.clone(), column(row, 0)?, info, cleanup));
-        shared.refresh().await?;
+        shared.refresh_what_fits().await?;
         let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
         let _stop = background::start(Arc::clone(&shared), monitor(Arc::clone(&shared))).await;
         let (members, lease, home) = (Members::new(db), self.lease, column(row, 7)?);

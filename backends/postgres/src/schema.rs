@@ -5,13 +5,30 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use procession_core::{Error, ErrorKind};
-use procession_sql::backend::on_connection;
-use sqlx::{Connection, Executor, PgConnection, PgPool};
+use procession_sql::backend::{END_WITH_CLIENT, on_connection};
+use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, PgPool};
 
 use crate::db::{MIGRATE_HINT, failed};
 
 /// Includes the wait for another process that migrates.
 const MIGRATE_TIMEOUT: Duration = Duration::from_secs(120);
+
+const CHECK: &str = "check the log tables";
+
+/// The oldest tables in which this release can read logs: those of 0.1.3.
+const READABLE: i64 = 9;
+
+/// Excludes other migrators until the transaction ends. The number is "proclog" in ASCII.
+pub(crate) const LOCK: &str = "pg_advisory_xact_lock(31651020126580583)";
+
+/// The first schema of the search path that has the tables, whether this session is to use them, and whether they can
+/// tell their version without any rows. A tenant's schema gets its own tables, but `public` and `"$user"` are on most
+/// paths by default. Unlike `to_regclass`, this sees a table that was created while the transaction waited for the lock.
+pub(crate) const FIND: &str = "SELECT nspname::TEXT, current_schema() IN (nspname, current_user, 'public') AS is_used,
+        EXISTS (SELECT FROM pg_proc WHERE proname = 'procession_log_emptied_version' AND pronamespace = n.oid)
+    FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE relname = 'procession_log_migrations' AND nspname = ANY (current_schemas(false))
+    ORDER BY array_position(current_schemas(false), nspname) LIMIT 1";
 
 /// One step of the schema, for applications that run their own migrations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +58,16 @@ pub fn migrations() -> Vec<Migration> {
         "0007_holds",
         "0008_controls",
         "0009_letters",
-        "0010_restores"
+        "0010_restores",
+        "0011_clients"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }
 
 /// Creates or upgrades the tables of logs, in the first schema of the `search_path`. Several processes may do so at
 /// once. If the tables are up to date, nothing is written or locked.
+///
+/// If the first schema is `public` or `"$user"`, and only a later one has the tables, those are used.
 ///
 /// Opening a log does this too. Call it yourself if the application's role may not create tables.
 ///
@@ -61,19 +81,49 @@ pub async fn migrate(pool: &PgPool) -> Result<(), Error> {
     let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| upgrade(connection).boxed());
     accept("migrate the log tables", version.await.flatten()).map_err(|error| match error.kind() {
         ErrorKind::Denied => error.with_hint(
-            "call `procession::postgres::migrate` as the owner of the tables, with the right to create in their schema",
+            "run `procession migrate` or call `procession::postgres::migrate` as the owner of the tables, with the right to create in their schema",
         ),
         _ => error,
     })
 }
 
+/// Like [`migrate`], but it does not hide the tables of a dedicated schema, whose consumers would miss all later sends.
+pub(crate) async fn migrate_for_log(pool: &PgPool) -> Result<(), Error> {
+    let tables = on_connection(pool, MIGRATE_TIMEOUT, |connection| find(connection).boxed());
+    match tables.await.flatten().map_err(|error| failed(CHECK.to_owned(), error))? {
+        Some(Tables { schema, is_used: false, .. }) if schema != "public" => {
+            Err(Error::new(ErrorKind::Config, "create the log tables").with_hint(format!(
+                "they would hide those in schema {schema:?}; put that first on the `search_path` of this connection, or \
+                 create separate tables with `procession migrate` or `procession::postgres::migrate`"
+            )))
+        }
+        _ => migrate(pool).await,
+    }
+}
+
 /// Like [`migrate`], but fails with `NotFound` if the tables are missing.
 pub(crate) async fn migrate_existing(pool: &PgPool) -> Result<(), Error> {
-    let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| version(connection).boxed());
-    match version.await.flatten() {
-        Ok(version) if (1..known()).contains(&version) => migrate(pool).await,
-        version => accept("check the log tables", version),
+    match applied(pool).await? {
+        version if (1..known()).contains(&version) => migrate(pool).await,
+        version => accept(CHECK, Ok(version)),
     }
+}
+
+/// Fails unless logs can be read without a migration.
+pub(crate) async fn check_readable(pool: &PgPool) -> Result<(), Error> {
+    match applied(pool).await? {
+        version if (1..READABLE).contains(&version) => Err(Error::new(ErrorKind::Version, CHECK).with_hint(
+            "they are older than version 0.1.3, and reading does not upgrade them; run `procession migrate` as their owner",
+        )),
+        version if (READABLE..known()).contains(&version) => Ok(()),
+        version => accept(CHECK, Ok(version)),
+    }
+}
+
+/// The version of the tables, or 0.
+pub(crate) async fn applied(pool: &PgPool) -> Result<i64, Error> {
+    let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| version(connection).boxed());
+    version.await.flatten().map_err(|error| failed(CHECK.to_owned(), error))
 }
 
 fn accept(operation: &'static str, version: sqlx::Result<i64>) -> Result<(), Error> {
@@ -101,37 +151,59 @@ async fn upgrade(connection: &mut PgConnection) -> sqlx::Result<i64> {
             "migrating the log tables from version {applied} to {}; a backup that starts meanwhile fails",
             known()
         );
+    } else if let Some(Tables { schema, is_used: false, .. }) = find(connection).await? {
+        tracing::warn!(
+            target: "procession::postgres",
+            "creating log tables in the first schema of the `search_path`; sessions with this path will no longer reach \
+             the logs in schema {schema:?}"
+        );
     }
-    // At a stricter level, the snapshot would be older than the lock. A frozen process must not keep the lock. The
-    // number is "proclog" in ASCII.
-    let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s';
-        SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = 0; SELECT pg_advisory_xact_lock(31651020126580583)";
-    let mut transaction = connection.begin_with(begin).await?;
+    // At a stricter level, the snapshot would be older than the lock. A frozen process must not keep the lock.
+    let begin = format!(
+        "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s';
+        SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = 0; {END_WITH_CLIENT}; SELECT {LOCK}"
+    );
+    let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await?;
     let applied = version(&mut transaction).await?;
-    for migration in migrations().into_iter().filter(|it| it.version > applied) {
-        (&mut *transaction).execute(sqlx::raw_sql(migration.sql)).await?;
-    }
+    // One message with the commit, so that a client that freezes keeps no table locked.
+    let missing = migrations().into_iter().filter(|it| it.version > applied);
+    let script: String = missing.map(|it| it.sql).chain(["COMMIT AND CHAIN"]).collect();
+    (&mut *transaction).execute(sqlx::raw_sql(AssertSqlSafe(script))).await?;
     transaction.commit().await?;
     Ok(applied.max(known()))
 }
 
-/// The version in the first schema, or 0. Later migrations that only add do not count. No statement may fail for a
-/// missing table, because that would abort the transaction.
+/// A row of [`FIND`].
+struct Tables {
+    schema: String,
+    is_used: bool,
+    tells_emptied_version: bool,
+}
+
+async fn find(connection: &mut PgConnection) -> sqlx::Result<Option<Tables>> {
+    let row: Option<(String, bool, bool)> = sqlx::query_as(FIND).fetch_optional(connection).await?;
+    Ok(row.map(|(schema, is_used, tells_emptied_version)| Tables {
+        schema,
+        is_used,
+        tells_emptied_version,
+    }))
+}
+
+/// The version of the tables, or 0. Later migrations that only add do not count. No statement may fail for a missing
+/// table, because that would abort the transaction.
 async fn version(connection: &mut PgConnection) -> sqlx::Result<i64> {
-    // Unlike `to_regclass`, this sees a table that was created while the transaction waited for the lock. Creating a
-    // role's own schema must not hide the tables that it has used so far.
-    let exists =
-        "SELECT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-        WHERE c.relname = 'procession_log_migrations' AND (n.nspname = current_schema()
-            OR current_schema() = current_user AND n.nspname = ANY (current_schemas(false))))";
-    if !sqlx::query_scalar::<_, bool>(exists).fetch_one(&mut *connection).await? {
-        return Ok(0);
+    let Some(tables) = find(connection).await?.filter(|it| it.is_used) else { return Ok(0) };
+    // The first migration records its version together with the table, so only emptied tables have none.
+    let newest =
+        "SELECT max(version) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
+    if let Some(version) =
+        sqlx::query_scalar(newest).bind(known()).fetch_one(&mut *connection).await?
+    {
+        return Ok(version);
     }
-    let newest = "SELECT coalesce(max(version), 0) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
-    let version = sqlx::query_scalar(newest).bind(known()).fetch_one(&mut *connection).await?;
-    if version == 0 {
-        // The first migration records its version together with the table.
+    if !tables.tells_emptied_version {
         connection.execute("SELECT procession_log_raise_emptied()").await?;
     }
-    Ok(version)
+    let emptied = "SELECT least(procession_log_emptied_version(), $1)";
+    sqlx::query_scalar(emptied).bind(known()).fetch_one(connection).await
 }

@@ -1,6 +1,7 @@
 //! Connects by URL, on a runtime of this crate's own.
 
-use std::sync::OnceLock;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use procession_core::{Error, ErrorKind};
 use sqlx::postgres::PgConnectOptions;
@@ -23,30 +24,79 @@ const TLS_PARAMETERS: [&str; 9] = [
     "ssl-key",
 ];
 
+/// The other parameters that sqlx knows, apart from `options[NAME]`.
+const PARAMETERS: [&str; 9] = [
+    "host",
+    "hostaddr",
+    "port",
+    "dbname",
+    "user",
+    "password",
+    "application_name",
+    "options",
+    "statement-cache-capacity",
+];
+
 /// Splits a URL into the connection and the log's name. No error repeats any of it, because it may have a password.
 pub(crate) fn parse(text: &str) -> Result<(PgConnectOptions, String), Error> {
-    let malformed = || {
-        Error::new(ErrorKind::Config, OPERATION).with_hint(
-            "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded",
-        )
-    };
+    let (options, name) = parse_database(text)?;
+    Ok((options, name.ok_or_else(malformed)?))
+}
+
+/// Like [`parse`], for a URL that need not name a log.
+pub(crate) fn parse_database(text: &str) -> Result<(PgConnectOptions, Option<String>), Error> {
     let mut url = url::Url::parse(text).map_err(|_| malformed())?;
     let (mut names, others): (Vec<_>, Vec<_>) =
         url.query_pairs().into_owned().partition(|(name, _)| name == "log");
     // An `@` in the path or a fragment is part of a password that was not encoded.
     let is_plain = !url.path().contains('@') && url.fragment().is_none();
     let is_valid =
-        is_plain && matches!(url.scheme(), "postgres" | "postgresql") && names.len() == 1;
-    let (_, name) = names.pop().filter(|_| is_valid).ok_or_else(malformed)?;
+        is_plain && matches!(url.scheme(), "postgres" | "postgresql") && names.len() <= 1;
+    if !is_valid {
+        return Err(malformed());
+    }
     let is_unknown = |name: &str| name.starts_with("ssl") && !TLS_PARAMETERS.contains(&name);
     if others.iter().any(|(name, _)| is_unknown(name)) {
         return Err(Error::new(ErrorKind::Config, OPERATION).with_hint(
             "the URL has an unknown TLS parameter; use sslmode, sslrootcert, sslcert or sslkey",
         ));
     }
-    // sqlx logs the parameters that it does not know.
-    url.query_pairs_mut().clear().extend_pairs(others);
-    Ok((url.as_str().parse().map_err(|_| malformed())?, name))
+    // sqlx would log the values of the parameters that it does not know.
+    url.set_query(None);
+    let mut follows_password = false;
+    for (name, value) in &others {
+        if PARAMETERS.contains(&&**name)
+            || TLS_PARAMETERS.contains(&&**name)
+            || name.starts_with("options[")
+        {
+            url.query_pairs_mut().append_pair(name, value);
+        } else if follows_password {
+            // It may be the rest of a password that was not encoded.
+            warn_of_parameter("after `password`".to_owned());
+        } else {
+            warn_of_parameter(format!("{name:?}"));
+        }
+        follows_password |= name == "password";
+    }
+    Ok((url.as_str().parse().map_err(|_| malformed())?, names.pop().map(|(_, name)| name)))
+}
+
+fn malformed() -> Error {
+    Error::new(ErrorKind::Config, OPERATION).with_hint(
+        "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded",
+    )
+}
+
+/// Once per process, because one command may open its log several times.
+fn warn_of_parameter(which: String) {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(which.clone()) {
+        tracing::warn!(
+            target: "procession::postgres",
+            "ignoring the unknown URL parameter {which}; set up a log with `procession create` and `procession \
+             retention`, and pass settings of the server as options[NAME]=VALUE"
+        );
+    }
 }
 
 pub(crate) async fn pool(options: &PgConnectOptions) -> Result<PgPool, Error> {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use procession_core::{
-    Budget, Chunk, Error, ErrorKind, GroupKey, Headers, LogId, Offset, PartitionId, Position,
-    Record, Stored, Timestamp, Want,
+    Budget, Chunk, Error, ErrorKind, GroupKey, Headers, LogId, Offset, Partition, PartitionId,
+    Position, Record, Stored, Timestamp, Want,
 };
 use sqlx::postgres::PgRow;
 
@@ -22,20 +22,38 @@ pub(crate) async fn records(
     let chunks = match fetch(shared, wants, max).await {
         // After a promotion, the first refresh moves the ends past every offset of the lost history.
         Err(error) if error.kind() == ErrorKind::NotYetWritten => {
-            shared.refresh().await?;
+            shared.refresh_what_fits().await?;
             fetch(shared, wants, max).await?
         }
         result => result?,
     };
     let newest = chunks.iter().filter_map(|it| Some(it.records.last()?.routing)).max();
     if newest > Some(shared.layout().0.routing) {
-        shared.refresh().await?;
+        shared.refresh_what_fits().await?;
     }
     Ok(chunks)
 }
 
 pub(crate) async fn ends(shared: &Shared, at: Position) -> Result<Vec<Offset>, Error> {
-    let ends = shared.refresh().await?;
+    // A seek, or a run to the end, must not stop short of a record that was sent.
+    let ends = match at {
+        Position::Earliest => shared.refresh_what_fits().await?,
+        _ => shared.refresh().await?,
+    };
+    find(shared, ends, at).await
+}
+
+/// Claims use this, so on a full disk it leaves out the records that have no offset yet.
+pub(crate) async fn end(
+    shared: &Shared,
+    partition: Partition,
+    at: Position,
+) -> Result<Option<Offset>, Error> {
+    let offsets = find(shared, shared.refresh_what_fits().await?, at).await?;
+    Ok(offsets.get(partition.get() as usize).copied())
+}
+
+async fn find(shared: &Shared, ends: Vec<Offset>, at: Position) -> Result<Vec<Offset>, Error> {
     let time = match at {
         Position::End => return Ok(ends),
         Position::Earliest => None,

@@ -3,7 +3,9 @@
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use procession_core::{CleanupPolicy, Error, LogInfo, Offset, Resize, RoutingEpoch, Version};
+use procession_core::{
+    CleanupPolicy, Error, ErrorKind, LogInfo, Offset, Resize, RoutingEpoch, Version,
+};
 use sqlx::postgres::PgRow;
 use tokio::sync::{Notify, watch};
 
@@ -70,10 +72,28 @@ impl Shared {
 
     /// Copies every record that was committed before the call into the log, and returns its ends.
     pub(crate) async fn refresh(&self) -> Result<Vec<Offset>, Error> {
+        self.copy_all(Error::is_retryable).await
+    }
+
+    /// Like [`refresh`](Self::refresh), but records that do not fit on the disk stay staged. A consumer must be able to
+    /// start then, because retention frees space only behind it.
+    pub(crate) async fn refresh_what_fits(&self) -> Result<Vec<Offset>, Error> {
+        match self.copy_all(|error| error.is_retryable() && error.kind() != ErrorKind::Full).await {
+            Err(full) if full.kind() == ErrorKind::Full => {
+                let statement = Statement::new("SELECT * FROM procession_log_peek($1, $2)");
+                let statement = statement.bind(self.id).bind(self.tick());
+                let rows = self.db.retry(self.operation("read"), statement).await;
+                rows.and_then(|rows| Ok(self.apply(&rows)?.ends)).map_err(|_| full)
+            }
+            result => result,
+        }
+    }
+
+    async fn copy_all(&self, is_retried: fn(&Error) -> bool) -> Result<Vec<Offset>, Error> {
         let mut has_ended_one = false;
         loop {
-            let statement = self.poll_statement();
-            let polled = self.apply(&self.db.retry(self.operation("read"), statement).await?)?;
+            let rows = self.db.retry_if(is_retried, self.operation("read"), self.poll_statement());
+            let polled = self.apply(&rows.await.map_err(explain_full)?)?;
             // The first difference that ends may have begun before the call; the second has not.
             if polled.is_complete || !polled.is_paging && has_ended_one {
                 return Ok(polled.ends);
@@ -84,14 +104,22 @@ impl Shared {
 
     /// Copies some committed records into the log, and announces its state.
     pub(super) async fn poll(&self) -> Result<(), Error> {
-        self.apply(&self.db.run(self.operation("read"), self.poll_statement()).await?).map(drop)
+        self.apply(
+            &self
+                .db
+                .run(self.operation("read"), self.poll_statement())
+                .await
+                .map_err(explain_full)?,
+        )
+        .map(drop)
     }
 
     /// Like [`poll`](Self::poll), but copies nothing while another session has the log's lock.
     pub(super) async fn try_poll(&self, db: &Db) -> Result<(), Error> {
         let statement = Statement::new("SELECT * FROM procession_log_try_poll($1, $2)");
         let statement = statement.bind(self.id).bind(self.tick());
-        self.apply(&db.run(self.operation("read"), statement).await?).map(drop)
+        self.apply(&db.run(self.operation("read"), statement).await.map_err(explain_full)?)
+            .map(drop)
     }
 
     /// The number of the newest state that this handle has seen.
@@ -172,6 +200,16 @@ impl Shared {
             true
         });
         Ok(Polled { ends, is_paging: column(row, 4)?, is_complete: column(row, 5)? })
+    }
+}
+
+fn explain_full(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Full => error.with_hint(
+            "the database's disk has no space to move sent records into the log; add space, or set a small limit with \
+             `procession retention`, and keep each subscription running, without `until_end`",
+        ),
+        _ => error,
     }
 }
 

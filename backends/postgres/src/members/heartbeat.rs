@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 use procession_core::{Error, ErrorKind, Leaseholder};
+use procession_sql::backend::within_or_cancel;
 use sqlx::postgres::PgRow;
 use tokio::sync::{Notify, mpsc};
 
@@ -224,8 +225,8 @@ impl Task {
     ) -> Result<Vec<PgRow>, Error> {
         // There is time for another connection before the member stops its turns.
         let timeout = (lease / 3).clamp(TIMEOUT[0], TIMEOUT[1]);
-        if let Ok(result) =
-            tokio::time::timeout(timeout, self.db.attempt(&operation, statement)).await
+        if let Some(result) =
+            within_or_cancel(self.db.pool(), timeout, self.db.attempt(&operation, statement)).await
         {
             return result.map_err(|failed| failed.error);
         }

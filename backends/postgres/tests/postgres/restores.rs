@@ -133,7 +133,7 @@ async fn a_snapshot_that_is_marked_twice_has_two_origins() {
     assert_eq!(origin(&pool).await, first);
 
     // Data from before the upgrade also lacks the later versions.
-    let back = "DELETE FROM procession_log_restores; DELETE FROM procession_log_migrations WHERE version = 10";
+    let back = "DELETE FROM procession_log_restores; DELETE FROM procession_log_migrations WHERE version >= 10";
     execute(&pool, &format!("{back}; {MARK}")).await;
     open(&pool, "orders").await;
     assert_ne!(origin(&pool).await, first);

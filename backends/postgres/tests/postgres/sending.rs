@@ -175,7 +175,7 @@ async fn readers_do_not_scan_the_records_of_an_open_transaction() {
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn the_guides_trigger_adds_no_deadlock_to_updates_of_several_customers() {
-    let (db, [_, trigger]) = (database().await, guide("Triggers and other languages"));
+    let (db, [trigger]) = (database().await, guide("Send from a trigger"));
     let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
     execute(&db.pool, &format!("CREATE TABLE orders (id INT, customer INT); {trigger}")).await;
     // The two halves have the same customers, in opposite orders.

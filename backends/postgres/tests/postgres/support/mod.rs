@@ -61,3 +61,8 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool)
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
+
+/// The error of statements that must fail.
+pub(crate) async fn refusal(pool: &PgPool, sql: &str) -> String {
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(pool).await.unwrap_err().to_string()
+}
