@@ -1,5 +1,7 @@
 //! The commands on logs in PostgreSQL.
 
+mod setup;
+
 use serde_json::json;
 
 use crate::support::Folder;

@@ -48,7 +48,7 @@ impl Readable {
             Location::Kafka { .. } => Err(without_kafka(location, client)),
             #[cfg(feature = "postgres")]
             Location::Postgres(url) => {
-                Ok(Self::Postgres(PostgresLog::connect(&url.0).must_exist().await?))
+                Ok(Self::Postgres(PostgresLog::connect(&url.0).keep_schema().await?))
             }
             #[cfg(not(feature = "postgres"))]
             Location::Postgres(_) => Err(without_postgres(location)),

@@ -1,0 +1,202 @@
+//! `procession retention`: shows and sets the retention limits of a log.
+
+use std::fmt;
+use std::time::Duration;
+
+use procession::{CleanupPolicy, FileReader};
+use serde::Serialize;
+
+use crate::error::CliError;
+use crate::location::{Location, LogArgs, Readable};
+use crate::output::Output;
+
+const ON_KAFKA: &str = "the broker has the retention of a Kafka topic; use `kafka-configs.sh` for `retention.ms` and `retention.bytes`";
+/// From the largest to the smallest.
+const UNITS: [(&str, u64); 9] = [
+    ("TiB", 1 << 40),
+    ("TB", 1_000_000_000_000),
+    ("GiB", 1 << 30),
+    ("GB", 1_000_000_000),
+    ("MiB", 1 << 20),
+    ("MB", 1_000_000),
+    ("KiB", 1 << 10),
+    ("kB", 1000),
+    ("B", 1),
+];
+
+/// Show or set how long a file or PostgreSQL log keeps records
+///
+/// Records beyond either limit are deleted, once every subscription has finished them. A subscription counts from its
+/// first run. A park or dead-letter log keeps its unfinished letters. A limit that is not given stays as it is.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession retention data/orders
+  procession retention 'postgres://app@localhost/shop?log=orders' --retain-for 7d --retain-bytes none")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(super) struct Limits {
+    /// Delete records older than this, such as 7d; `none` removes the limit
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    retain_for: Option<Limit<Duration>>,
+    /// Delete the oldest records beyond this size, such as 50GiB; `none` removes the limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    retain_bytes: Option<Limit<u64>>,
+}
+
+/// `None` is no limit.
+#[derive(Clone, Copy, Debug)]
+struct Limit<T>(Option<T>);
+
+/// The line of JSON.
+#[derive(Debug, PartialEq, Serialize)]
+pub(super) struct Retention {
+    retain_for_ms: Option<u64>,
+    retain_bytes: Option<u64>,
+    trim_unfinished: bool,
+    /// What running processes do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
+}
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    if matches!(args.log.location, Location::Kafka { .. }) {
+        return Err(ON_KAFKA.into());
+    }
+    let retention = args.limits.apply(&args.log).await?;
+    out.report(&retention, &retention.to_string())
+}
+
+impl Limits {
+    /// Stores the limits that were given, and returns all.
+    pub(super) async fn apply(&self, log: &LogArgs) -> Result<Retention, CliError> {
+        match (log.read().await?, &log.location) {
+            (Readable::File(log), Location::File(_)) => self.apply_to_file(&log).await,
+            #[cfg(feature = "postgres")]
+            (Readable::Postgres(log), Location::Postgres(url)) => {
+                self.apply_to_postgres(&url.0, procession::Log::cleanup_policy(&log)).await
+            }
+            _ => Err(ON_KAFKA.into()),
+        }
+    }
+
+    async fn apply_to_file(&self, log: &FileReader) -> Result<Retention, CliError> {
+        if let Some(new) = self.change(log.stored_limits()?) {
+            log.store_limits(new.retain_for, new.retain_bytes)?;
+        }
+        let stored = Retention::of(log.stored_limits()?);
+        let running = log.writer_policy().await.map(Retention::of).filter(|it| *it != stored);
+        let note = running.map(|it| {
+            format!(
+                "a running process {}; restart the log's processes, and remove any retention options from their code, \
+                 to apply the stored limits",
+                it.describe()
+            )
+        });
+        Ok(Retention { note, ..stored })
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn apply_to_postgres(
+        &self,
+        url: &str,
+        old: CleanupPolicy,
+    ) -> Result<Retention, CliError> {
+        let Some(new) = self.change(old) else { return Ok(Retention::of(old)) };
+        let mut options = procession::PostgresLog::connect(url).keep_schema().retain_forever();
+        if let Some(age) = new.retain_for {
+            options = options.retain_for(age);
+        }
+        if let Some(bytes) = new.retain_bytes {
+            options = options.retain_bytes(bytes);
+        }
+        let stored = Retention::of(procession::Log::cleanup_policy(&options.await?));
+        let note = "running processes follow the change; only for a park or dead-letter log, restart its consumers";
+        Ok(Retention { note: Some(note.to_owned()), ..stored })
+    }
+
+    /// `None` if the limits stay the same.
+    fn change(&self, old: CleanupPolicy) -> Option<CleanupPolicy> {
+        let mut new = old;
+        new.retain_for = self.retain_for.map_or(old.retain_for, |it| it.0);
+        new.retain_bytes = self.retain_bytes.map_or(old.retain_bytes, |it| it.0);
+        (new != old).then_some(new)
+    }
+}
+
+impl Retention {
+    fn of(policy: CleanupPolicy) -> Self {
+        let has_limit = policy.retain_for.is_some() || policy.retain_bytes.is_some();
+        Self {
+            retain_for_ms: policy
+                .retain_for
+                .map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)),
+            retain_bytes: policy.retain_bytes,
+            trim_unfinished: has_limit && !policy.keeps_unfinished,
+            note: None,
+        }
+    }
+
+    fn describe(&self) -> String {
+        let limits = match (self.retain_for_ms.map(format_age), self.retain_bytes.map(format_size))
+        {
+            (None, None) => return "keeps every record".to_owned(),
+            (Some(age), None) => format!("older than {age}"),
+            (None, Some(size)) => format!("beyond {size}"),
+            (Some(age), Some(size)) => format!("older than {age} or beyond {size}"),
+        };
+        format!(
+            "deletes {} records {limits}",
+            if self.trim_unfinished { "even unfinished" } else { "finished" }
+        )
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "retention {}", self.describe())?;
+        self.note.as_ref().map_or(Ok(()), |note| writeln!(f, "{note}"))
+    }
+}
+
+/// Refuses 0, which means no limit in some systems, and would delete everything here.
+fn parse_age(text: &str) -> Result<Limit<Duration>, &'static str> {
+    if text == "none" {
+        return Ok(Limit(None));
+    }
+    let age = humantime::parse_duration(text).ok().filter(|it| it.as_millis() > 0);
+    age.map(|it| Limit(Some(it))).ok_or("expected a time above 0, such as 12h or 7d, or `none`")
+}
+
+/// Refuses 0 too.
+fn parse_size(text: &str) -> Result<Limit<u64>, &'static str> {
+    if text == "none" {
+        return Ok(Limit(None));
+    }
+    let (number, unit) = text.find(char::is_alphabetic).map_or((text, "B"), |at| text.split_at(at));
+    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
+    let bytes = unit.and_then(|(_, factor)| factor.checked_mul(number.trim().parse().ok()?));
+    let limit = bytes.filter(|it| *it > 0).map(|it| Limit(Some(it)));
+    limit.ok_or("expected a whole number above 0 and a unit, such as 500MB or 50GiB, or `none`")
+}
+
+fn format_age(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    // humantime would use months of 30.44 days.
+    match ms % DAY_MS {
+        0 => format!("{}d", ms / DAY_MS),
+        _ => humantime::format_duration(Duration::from_millis(ms)).to_string(),
+    }
+}
+
+fn format_size(bytes: u64) -> String {
+    let (unit, factor) =
+        UNITS.into_iter().find(|(_, it)| bytes.is_multiple_of(*it)).unwrap_or(("B", 1));
+    format!("{}{unit}", bytes / factor)
+}
