@@ -44,6 +44,9 @@ enum Command {
     Skip(commands::skip::Args),
     RemoveSubscription(commands::remove_subscription::Args),
     Admin(commands::admin::Args),
+    Migrate(commands::migrate::Args),
+    Create(commands::create::Args),
+    Retention(commands::retention::Args),
     Resize(commands::resize::Args),
     Verify(commands::verify::Args),
     /// Parked keys: a failed record and the later records with its key
@@ -80,6 +83,9 @@ impl Cli {
                 commands::remove_subscription::run(args, out).await
             }
             Command::Admin(args) => commands::admin::run(args, out),
+            Command::Migrate(args) => commands::migrate::run(args, out).await,
+            Command::Create(args) => commands::create::run(args, out).await,
+            Command::Retention(args) => commands::retention::run(args, out).await,
             Command::Resize(args) => commands::resize::run(args, out).await,
             Command::Verify(args) => commands::verify::run(&args, out),
             Command::Parked(command) => letters::run(Kind::Parked, command, out).await,

@@ -51,7 +51,7 @@ fn another_4xx_fails_permanently_and_keeps_the_start_of_the_body() {
 #[test]
 fn a_transient_failure_spends_attempts_and_is_never_dropped() {
     // 0 is a broken connection.
-    for code in [0, 404, 408, 409, 500, 502, 503, 504] {
+    for code in [0, 404, 408, 409, 421, 425, 500, 502, 503, 504] {
         let answer =
             |it: &Request| if code_of(it) == 0 { Reply::Close } else { status(code_of(it)) };
         let (folder, server) = (Folder::new(), Server::start(answer));
@@ -80,7 +80,7 @@ fn a_record_that_is_being_retried_survives_a_restart() {
 fn a_misconfigured_endpoint_is_an_outage_and_no_redirect_is_followed() {
     let elsewhere = TcpListener::bind("127.0.0.1:0").unwrap();
     // 0 is another protocol. 404 is a wrong path, because no request has succeeded yet.
-    for code in [0, 301, 307, 401, 403, 404, 405, 410] {
+    for code in [0, 301, 307, 401, 403, 404, 405, 407, 410, 426] {
         let location = format!("location: http://{}/\r\n", elsewhere.local_addr().unwrap());
         let server = Server::start(move |it| match (it.number, code) {
             (0, 0) => Reply::Raw("SSH-2.0-Server\r\n".into()),

@@ -75,6 +75,24 @@ fn with_tenants_an_outage_of_two_clears_readiness_and_that_of_one_does_not() {
 }
 
 #[test]
+fn a_forced_retry_cancels_a_request_that_hangs_and_responses_are_counted() {
+    let server =
+        Server::start(|it| if it.number == 0 { Reply::Raw(String::new()) } else { status(201) });
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1"), ("a", "2")]);
+    folder.write("token", "secret");
+    let options = format!("{ADMIN} --admin-token-file token --attempts 1");
+    let sidecar = Sidecar::start(&folder, &consume(&server, &options));
+    let retry = format!("admin --url {} --token-file token retry a", sidecar.wait_for("admin: "));
+    server.wait_for(1);
+    folder.run(&retry).fails(&["--force"]);
+    folder.ok(&format!("{retry} --force"));
+    wait_until(|| sidecar.get("/metrics").contains(r#"http_response_status_code="201"} 2"#));
+    sidecar.stop();
+    assert_eq!(server.bodies(), ["1", "1", "2"]);
+}
+
+#[test]
 fn sigterm_waits_for_the_running_request_and_commits_it() {
     let may_answer = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&may_answer);

@@ -67,6 +67,8 @@ struct Row<'a> {
 struct Isolated {
     /// `null` if its key was not found near the cursor.
     key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_key: Option<String>,
     cursor: u64,
     #[serde(skip)]
     name: String,
@@ -169,7 +171,8 @@ async fn describe(
     let mut keys = chunks.iter().flat_map(|chunk| &chunk.records).map(|stored| stored.key());
     let key = keys.find(|key| GroupCursor::hash(key.map(AsRef::as_ref)) == cursor.group);
     Ok(Isolated {
-        key: key.flatten().map(|key| names::text(key.as_ref())),
+        key: key.flatten().map(names::json_key),
+        exact_key: key.flatten().and_then(names::json_exact_key),
         cursor: cursor.next.get(),
         name: key.map_or_else(|| "a key".to_owned(), names::quoted),
     })

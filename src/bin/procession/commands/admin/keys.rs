@@ -22,6 +22,16 @@ pub(super) struct KeyArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(super) struct RetryArgs {
+    /// The key: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY")]
+    key: KeyName,
+    /// Cancel the key's running turn and run it again; a service may still be handling the first request
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub(super) struct TargetArgs {
     /// The key: text, or bytes such as `hex:00ff`
@@ -128,18 +138,22 @@ fn set_target_paused(
     report_action(&answer, Some(result), out)
 }
 
-pub(super) fn retry(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
-    each_key(server, &args.key, |key| retry_key(server, key, out))
+pub(super) fn retry(server: &Server, args: &RetryArgs, out: Output) -> Result<(), CliError> {
+    each_key(server, &args.key, |key| retry_key(server, key, args.force, out))
 }
 
-fn retry_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliError> {
-    let answer = server.post("release", Query::default().key("key", key))?;
+fn retry_key(server: &Server, key: &GroupKey, force: bool, out: Output) -> Result<(), CliError> {
+    let answer = server.post(
+        "release",
+        Query::default().key("key", key).optional("force", force.then_some(true)),
+    )?;
     let (key, is_changed) = (names::quoted(Some(key)), answer["changed"] == true);
     report_action(&answer, is_changed.then(|| format!("retrying {key}")), out)?;
     match is_changed {
         true => Ok(()),
+        false if force => Err(format!("{key} is neither blocked nor running; `procession admin explain` shows its state").into()),
         false => {
-            Err(format!("{key} is not blocked; `procession admin explain` shows its state").into())
+            Err(format!("{key} is not blocked; `procession admin explain` shows its state, and --force cancels a running turn").into())
         }
     }
 }
@@ -169,7 +183,12 @@ pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
         "running" | "backing_off" | "postponed" | "paused" if group["key_paused"] == true => {
             vec![keyed("to end the pause", "resume"), skip()]
         }
-        "running" | "backing_off" | "postponed" => {
+        "running" => vec![
+            keyed("to cancel the turn and run it again", "retry --force"),
+            keyed("to start no more turns", "pause"),
+            skip(),
+        ],
+        "backing_off" | "postponed" => {
             vec![keyed("to start no more turns", "pause"), skip()]
         }
         "paused" => {

@@ -49,8 +49,8 @@ enum Command {
     /// End a pause
     Resume(keys::TargetArgs),
     Limit(tenants::LimitArgs),
-    /// Run the failed record of a blocked key again
-    Retry(keys::KeyArgs),
+    /// Run the failed record of a blocked key again, or with --force a turn that hangs
+    Retry(keys::RetryArgs),
     Redrive(letters::RedriveArgs),
     Discard(letters::DiscardArgs),
     Seek(seek::SeekArgs),

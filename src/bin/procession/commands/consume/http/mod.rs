@@ -11,8 +11,8 @@ mod response;
 mod rotation;
 mod service;
 mod statuses;
-mod throttle;
 mod structured;
+mod throttle;
 mod url;
 
 use std::sync::Arc;
