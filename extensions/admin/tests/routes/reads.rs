@@ -124,7 +124,7 @@ fn dead_letters_are_listed_by_group_up_to_a_limit() {
     assert!(group.remove("age").unwrap().is_f64());
     assert!(group.remove("last_error").unwrap().as_str().unwrap().contains("no such account"));
     let group = json!({
-        "key": "a", "partition": 0, "offset": 0, "kind": "parked", "dead_letters": 2, "attempts": 1,
+        "key": "a", "partition": 0, "offset": 0, "kind": "parked", "log": null, "dead_letters": 2, "attempts": 1,
         "redrive_requested": false, "tenant": null,
     });
     assert_eq!(listed, json!({"total": 2, "dead_letters": 3, "groups": [group], "tenants": []}));

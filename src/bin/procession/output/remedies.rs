@@ -89,10 +89,6 @@ pub(crate) const REMEDIES: &[(&str, &str)] = &[
     (", or lower `segment_bytes` or the retention limits", ""),
     ("; `socket(false)` turns this warning off", ""),
     ("raise `lease`", "give it more CPU time"),
-    (
-        "call `procession::postgres::migrate` as",
-        "run the application or `procession consume` once as",
-    ),
     // rustls.
     (
         "Other(OtherError(CaUsedAsEndEntity))",
