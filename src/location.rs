@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 const MALFORMED: &str = "expected the path of a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME";
-const MALFORMED_POSTGRES: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded";
+const MALFORMED_POSTGRES: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with & between parameters and special characters percent-encoded";
 /// The parameters of a PostgreSQL URL that hold no secret.
 const SHOWN: [&str; 8] =
     ["log", "host", "port", "user", "dbname", "options", "sslmode", "sslrootcert"];
@@ -32,14 +32,15 @@ impl Location {
     /// # Errors
     /// The form that was expected. It does not repeat the text, which may contain a password.
     pub fn parse(text: &OsStr) -> Result<Self, &'static str> {
-        let file = |path: &OsStr| match path.is_empty() {
-            true => Err(MALFORMED),
-            // A connection string of libpq or JDBC, which errors about a folder would repeat.
-            false if has_password(&path.to_string_lossy()) && !Path::new(path).exists() => {
-                Err(MALFORMED_POSTGRES)
-            }
-            false => Ok(Self::File(path.into())),
-        };
+        let file =
+            |path: &OsStr| match path.is_empty() || path.as_encoded_bytes().starts_with(b"?log=") {
+                true => Err(MALFORMED),
+                // A connection string of libpq or JDBC, which errors about a folder would repeat.
+                false if has_password(&path.to_string_lossy()) && !Path::new(path).exists() => {
+                    Err(MALFORMED_POSTGRES)
+                }
+                false => Ok(Self::File(path.into())),
+            };
         let Some((scheme, rest)) = text.to_str().and_then(|text| text.split_once(':')) else {
             return file(text);
         };

@@ -41,6 +41,8 @@ const BUSY_SEGMENT_MS: u64 = 10_000;
 const FAST_SEGMENT_MS: u64 = 2_000;
 /// The shortest pause between two checks whether a quiet dead-letter log needs a new segment.
 const ROLL_CHECK_MIN_MS: i64 = 1000;
+/// A dead-letter log with this many segments beyond its age limit is not rolled by age.
+const OVERDUE_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct MaintenanceWorker {
@@ -180,6 +182,8 @@ impl MaintenanceWorker {
         if self.holds_letters == Some(true)
             && let Some((after, active)) = rules.roll_after().zip(segments.last())
             && active.header.log_time.saturating_add(after) <= now
+            // While a letter keeps old segments from expiring, each new one would only take more space.
+            && segments.get(OVERDUE_MAX).is_none_or(|it| now < it.header.log_time.saturating_add(after.saturating_mul(4)))
             && active.header.log_number < self.appender.with_queue(|queue| queue.last().0)
         {
             self.appender.roll(active.id());

@@ -45,6 +45,12 @@ CREATE OR REPLACE FUNCTION procession_log_stage_deferred() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
+    -- The update queues this trigger again, behind deferred foreign keys, whose checks may wait for another sender.
+    IF TG_OP = 'INSERT' THEN
+        UPDATE procession_log_deferred SET log = log WHERE xid = NEW.xid AND id = NEW.id
+        AND NOT EXISTS (SELECT FROM procession_log_deferred WHERE xid = NEW.xid AND id = NEW.id - 1);
+        RETURN NULL;
+    END IF;
     -- The call for the first row stages all.
     IF NOT EXISTS (SELECT FROM procession_log_deferred WHERE xid = NEW.xid AND id = NEW.id) THEN
         RETURN NULL;
@@ -65,7 +71,7 @@ CREATE TABLE procession_log_deferred (
     xid BIGINT, id BIGINT, hash BIGINT NOT NULL, log INT NOT NULL, key BYTEA NOT NULL, headers BYTEA NOT NULL, payload BYTEA,
     PRIMARY KEY (xid, id)
 );
-CREATE CONSTRAINT TRIGGER procession_log_stage_deferred AFTER INSERT ON procession_log_deferred
+CREATE CONSTRAINT TRIGGER procession_log_stage_deferred AFTER INSERT OR UPDATE ON procession_log_deferred
 INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION procession_log_stage_deferred();
 PERFORM procession_log_adopt('procession_log_deferred');
 END IF;

@@ -41,7 +41,7 @@ CREATE TABLE procession_log_deferred (
     payload bytea,
     PRIMARY KEY (xid, id)
 ) WITH (vacuum_truncate=false);
-CREATE CONSTRAINT TRIGGER procession_log_stage_deferred AFTER INSERT ON procession_log_deferred DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION procession_log_stage_deferred();
+CREATE CONSTRAINT TRIGGER procession_log_stage_deferred AFTER INSERT OR UPDATE ON procession_log_deferred DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION procession_log_stage_deferred();
 
 -- The first eight bytes of the key's SHA-256, big-endian, without the highest bit. Modulo the count, its partition.
 CREATE FUNCTION procession_log_hash(key bytea)
@@ -222,6 +222,12 @@ RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan TO 'off' SET enable_bitmapscan TO
     'off' SET jit TO 'off' SET plan_cache_mode TO 'force_generic_plan' AS $$
 BEGIN
+    -- The update queues this trigger again, behind deferred foreign keys, whose checks may wait for another sender.
+    IF TG_OP = 'INSERT' THEN
+        UPDATE procession_log_deferred SET log = log WHERE xid = NEW.xid AND id = NEW.id
+        AND NOT EXISTS (SELECT FROM procession_log_deferred WHERE xid = NEW.xid AND id = NEW.id - 1);
+        RETURN NULL;
+    END IF;
     -- The call for the first row stages all.
     IF NOT EXISTS (SELECT FROM procession_log_deferred WHERE xid = NEW.xid AND id = NEW.id) THEN
         RETURN NULL;

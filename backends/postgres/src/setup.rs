@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
-use procession_core::Error;
+use procession_core::{Error, ErrorKind};
 
+use crate::db::failed;
 use crate::schema::{self, FIND, LOCK, Migration, migrations};
 use crate::url;
 
@@ -17,6 +18,31 @@ pub async fn migrate(url: &str) -> Result<i64, Error> {
         let pool = url::pool(&options).await?;
         let before = schema::applied(&pool).await?;
         schema::migrate(&pool).await.map(|()| before)
+    })
+    .await
+}
+
+/// Fails if opening a log at this URL would install a second set of tables, which could hide the first from other roles.
+///
+/// # Errors
+/// `Config` in that case, and any error of the database.
+pub async fn refuse_second_installation(url: &str) -> Result<(), Error> {
+    const OPERATION: &str = "create the log tables";
+    // A tenant's own schema is on no other role's path.
+    const ELSEWHERE: &str = "SELECT min(relnamespace::regnamespace::TEXT) FROM pg_class
+        WHERE relname = 'procession_log_migrations' AND current_schema() IN (current_user, 'public')";
+    let (options, _) = url::parse_database(url)?;
+    url::in_background(async move {
+        let pool = url::pool(&options).await?;
+        if schema::applied(&pool).await? > 0 {
+            return Ok(());
+        }
+        let found = sqlx::query_scalar::<_, Option<String>>(ELSEWHERE).fetch_one(&pool).await;
+        let Some(schema) = found.map_err(|error| failed(OPERATION.to_owned(), error))? else { return Ok(()) };
+        Err(Error::new(ErrorKind::Config, OPERATION).with_hint(format!(
+            "they exist in schema {schema}; add that to this role's `search_path` and grant it USAGE, or create separate \
+             tables with `procession migrate`"
+        )))
     })
     .await
 }

@@ -163,3 +163,16 @@ fn psql_command(url: &str, sql: &str) -> Command {
     command.args(["-qAtX", url, "-c", sql]);
     command
 }
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn a_role_that_does_not_see_the_tables_installs_no_others() {
+    let (folder, url) = (Folder::new(), database(0));
+    psql(&url, "CREATE SCHEMA events");
+    folder.ok(&format!("migrate {url}?options=-csearch_path%3Devents"));
+    folder.run(&format!("create {url}?log=orders")).fails(&["exist in schema events"]);
+    folder
+        .pipe("k,n\na,1\n", &format!("send {url}?log=orders --key k"))
+        .fails(&["exist in schema events"]);
+    assert_eq!(psql(&url, "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
+}

@@ -135,3 +135,26 @@ async fn the_guides_trigger_adds_no_deadlock_to_upserts() {
     tokio::join!(upsert(0), upsert(1), upsert(2), upsert(3));
     assert_eq!(payloads(&log).await.len(), 160 * 20);
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_commit_that_waits_for_a_deferred_foreign_key_has_locked_no_key() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let tables = "CREATE TABLE customers (id INT PRIMARY KEY); INSERT INTO customers VALUES (1);
+        CREATE TABLE lines (customer INT REFERENCES customers INITIALLY DEFERRED)";
+    execute(&db.pool, tables).await;
+    let mut first = db.pool.begin().await.unwrap();
+    let lock = "SELECT FROM customers FOR UPDATE; SELECT procession_send_record('orders', 'a', '1', at_commit => true)";
+    sqlx::raw_sql(lock).execute(&mut *first).await.unwrap();
+    let second = "SELECT procession_send_record('orders', 'a', '2', at_commit => true); INSERT INTO lines VALUES (1)";
+    let commit_first = async {
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'transactionid'";
+        while number(&db.pool, waiting).await == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        first.commit().await.unwrap();
+    };
+    tokio::join!(execute(&db.pool, second), commit_first);
+    assert_eq!(payloads(&log).await, ["1", "2"]);
+}

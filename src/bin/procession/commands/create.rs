@@ -56,6 +56,7 @@ async fn open(args: &Args) -> Result<AnyLog, CliError> {
         // `write` would warn that the log was missing.
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
+            procession_postgres::setup::refuse_second_installation(&url.0).await?;
             let mut options = procession::PostgresLog::connect(&url.0);
             if let Some(count) = args.partitions {
                 options = options.partitions(count.get());

@@ -9,6 +9,9 @@ use serde::Serialize;
 use crate::location::{Location, Readable};
 use crate::output::names::shell_word;
 
+/// In a park or dead-letter log, its progress keeps the unfinished letters from retention.
+pub(super) const LETTERS_SUBSCRIPTION: &str = "procession-letters";
+
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     pub(super) retention: BTreeMap<Arc<str>, RetentionHold>,
@@ -76,6 +79,9 @@ impl RetentionHold {
                 "may hold back retention: keeps {size}, and only a running application knows the limits"
             ),
         };
+        if subscription == LETTERS_SUBSCRIPTION {
+            return format!("{kept}; redrive or discard the oldest letters");
+        }
         if has_members {
             return format!("{kept}; see its lag below");
         }

@@ -42,6 +42,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     if matches!(log.location, Location::Kafka { .. }) {
         return Err(ON_KAFKA.into());
     }
+    if subscription == super::holds::LETTERS_SUBSCRIPTION {
+        return Err("this subscription keeps the unfinished letters of the log; redrive or discard those instead".into());
+    }
     if !Subscriptions::open(log).await?.names(None).await?.contains(&**subscription) {
         return Err(format!(
             "subscription {subscription:?} has no committed progress in this log; `procession status` lists those that do"

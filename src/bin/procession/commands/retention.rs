@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable};
-use crate::output::Output;
+use crate::output::{Output, note};
 
 const ON_KAFKA: &str = "the broker has the retention of a Kafka topic; use `kafka-configs.sh` for `retention.ms` and `retention.bytes`";
 /// From the largest to the smallest.
@@ -28,6 +28,8 @@ const UNITS: [(&str, u64); 9] = [
 ///
 /// Records beyond either limit are deleted, once every subscription has finished them. A subscription counts from its
 /// first run. A park or dead-letter log keeps its unfinished letters. A limit that is not given stays as it is.
+///
+/// A file log deletes only full segments, of 64 MiB by default, so a quiet one keeps its records for longer.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession retention data/orders
@@ -89,6 +91,11 @@ impl Limits {
     async fn apply_to_file(&self, log: &FileReader) -> Result<Retention, CliError> {
         if let Some(new) = self.change(log.stored_limits()?) {
             log.store_limits(new.retain_for, new.retain_bytes)?;
+            if new.retain_for.is_some() {
+                note(
+                    &"a file log deletes only full segments, so a quiet one keeps its records for longer; a park log does not",
+                );
+            }
         }
         let stored = Retention::of(log.stored_limits()?);
         let running = log.writer_policy().await.map(Retention::of).filter(|it| *it != stored);

@@ -93,6 +93,7 @@ pub(crate) async fn open_for_writing(
             let options = || PostgresLog::connect(&url.0);
             let log = match (options().must_exist().await, missing) {
                 (Err(error), IfMissing::Create(count)) if error.kind() == ErrorKind::NotFound => {
+                    procession_postgres::setup::refuse_second_installation(&url.0).await?;
                     let log =
                         count.map_or_else(options, |it| options().partitions(it.get())).await?;
                     // Unlike a new folder, a misspelt name or another `search_path` is hard to notice.
