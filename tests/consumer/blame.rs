@@ -26,12 +26,17 @@ const RECORDS_MAX: u32 = 1_500;
 const FAILURES: [fn() -> Failure; 2] =
     [|| Failure::transient("500"), || Failure::transient("502").unanswered()];
 
-/// Runs a case for each number of tenants, at a record a minute to 1,000 a second.
+/// Runs a case with 0 to 300 tenants, at a record a minute to 1,000 a second. All twelve combinations take minutes, so
+/// they need `PROCESSION_ALL_CASES`, which `scripts/soak` sets.
 fn cross(case: impl Fn(&Shop)) {
+    let quick = [(0, MINUTE), (0, ms(1)), (3, MINUTE), (300, ms(5_000))];
+    let runs_all = std::env::var_os("PROCESSION_ALL_CASES").is_some();
     for tenants in [0, 3, 300] {
         for interval in [MINUTE, ms(5_000), ms(100), ms(1)] {
-            println!("{tenants} tenants, a record every {interval:?}");
-            case(&Shop::new(tenants, interval));
+            if runs_all || quick.contains(&(tenants, interval)) {
+                println!("{tenants} tenants, a record every {interval:?}");
+                case(&Shop::new(tenants, interval));
+            }
         }
     }
 }
@@ -401,7 +406,7 @@ impl Shop {
         self.run(self.builder(), service, async |handle| {
             self.send("bad", keys).await;
             while handle.counts().records_parked < keys as u64 {
-                assert!(self.world.elapsed() < 90 * MINUTE, "{:?}", self.parked());
+                assert!(self.world.elapsed() < 180 * MINUTE, "{:?}", self.parked());
                 self.traffic(self.interval.max(ms(100))).await;
                 if self.sent.get() > RECORDS_MAX as usize {
                     self.world.sleep(TIMEOUT).await;

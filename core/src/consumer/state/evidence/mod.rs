@@ -150,13 +150,7 @@ impl Evidence {
         let mut record =
             self.records.remove(&group).unwrap_or_else(|| Failing::new(failed, self.failures, now));
         let is_unanswered = failure.symptoms().is_unanswered;
-        let is_suspect = record.blamed.is_some()
-            || self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::One(group));
-        // The dependency went down after this record's last call, and has dropped the next one too.
-        let breaks_again = is_unanswered
-            && std::mem::replace(&mut record.last_unanswered, self.failures)
-                < self.last_unavailable
-            && is_suspect;
+        let breaks_again = is_unanswered && self.breaks_again(&mut record, group);
         if failure.is_unavailable() {
             self.last_unavailable = self.failures;
         }
@@ -220,6 +214,20 @@ impl Evidence {
 
     pub(super) fn release(&mut self, partition: PartitionId) {
         self.records.retain(|_, record| record.partition != partition);
+    }
+
+    /// Whether a call without an answer shows that its record crashes the dependency, although nothing has succeeded.
+    fn breaks_again(&self, record: &mut Failing, group: u64) -> bool {
+        let was_down =
+            std::mem::replace(&mut record.last_unanswered, self.failures) < self.last_unavailable;
+        let is_only =
+            self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::One(group));
+        match record.blamed {
+            None => was_down && is_only,
+            Some((_, 1)) => was_down,
+            // The backoff can be longer than a restart, so that no call is refused.
+            Some(_) => was_down || is_only,
+        }
     }
 
     fn history(&self, tenant: Option<&GroupKey>) -> &History {
