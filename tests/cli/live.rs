@@ -1,5 +1,6 @@
 //! `procession admin`, against real admin servers and servers with fixed answers.
 
+mod keys;
 mod tenants;
 
 use std::io::{BufRead, BufReader, Write};

@@ -6,6 +6,7 @@ use crate::commands;
 use crate::commands::letters::{self, Kind};
 use crate::error::CliError;
 use crate::key_format::KeyFormat;
+use crate::location::sets_secret;
 use crate::output::{Output, names};
 
 /// Send, read and consume records in order per key, and manage the ones that failed
@@ -93,18 +94,26 @@ pub(crate) fn parse() -> Cli {
     let matches = definition().try_get_matches();
     matches
         .and_then(|it| Cli::from_arg_matches(&it))
-        .unwrap_or_else(|error| hide_urls(error).exit())
+        .unwrap_or_else(|error| hide_secrets(error).exit())
 }
 
-/// clap repeats an argument that it refuses, and a URL may have a password.
-fn hide_urls(mut error: clap::Error) -> clap::Error {
+/// clap repeats an argument that it refuses, and a URL or a property may have a password.
+fn hide_secrets(mut error: clap::Error) -> clap::Error {
     use clap::error::{ContextKind as Kind, ContextValue as Value};
+    let is_property =
+        matches!(error.get(Kind::InvalidArg), Some(Value::String(it)) if it.starts_with("-X "));
     for kind in [Kind::InvalidValue, Kind::InvalidArg, Kind::InvalidSubcommand] {
         if let Some(Value::String(text)) = error.get(kind)
             && let Some((scheme, rest)) = text.split_once(':')
             && rest.contains(['@', '?'])
         {
             error.insert(kind, Value::String(format!("{scheme}:…")));
+            error.remove(Kind::Suggested);
+        }
+        if let Some(Value::String(text)) = error.get(kind)
+            && ((is_property && kind == Kind::InvalidValue) || sets_secret(text))
+        {
+            error.insert(kind, Value::String("(hidden)".to_owned()));
             error.remove(Kind::Suggested);
         }
     }

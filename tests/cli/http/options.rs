@@ -99,8 +99,13 @@ fn admin_commands_use_the_key_format_of_the_consumer_and_requests_do_not() {
         wait_until(|| run("explain 42").out.starts_with("\"42\" in partition 0: parked"));
         assert!(run("pause 7").err.contains("seen"));
         let paused = run("pause 42");
-        assert!(paused.out.contains("paused key \"42\"") && paused.err.is_empty(), "{paused:?}");
-        run("redrive 42 --log other").fails(&[]);
+        assert!(paused.out.contains("paused key \"42\""), "{paused:?}");
+        match format {
+            "long" => assert_eq!(paused.err, ""),
+            _ => assert!(paused.err.contains(&debezium(1, 42)), "{paused:?}"),
+        }
+        paused.ok();
+        run("redrive 42 --log other").fails(&["no log named \"other\""]);
         run("redrive 42").ok();
         assert!(run("resume 42").ok().contains("resumed"));
         server.wait_for(2);
@@ -118,4 +123,53 @@ fn a_tenant_in_a_framed_key_can_be_limited_without_a_backlog() {
     wait_until(|| folder.run(&format!("{admin} tenant acme")).out.contains("idle"));
     folder.ok(&format!("{admin} limit --tenant acme --weight 2"));
     folder.refuses(&format!("{admin} limit --tenant acne --weight 2"), 1, "unknown");
+}
+
+#[test]
+fn a_pause_holds_when_the_key_format_becomes_the_ordering_key() {
+    let (folder, server) = (Folder::new(), Server::start(|_| status(200)));
+    drop(folder.open("log"));
+    let (sidecar, admin) = with_admin(&folder, &server, "key_format = 'int'");
+    folder.ok(&format!("{admin} pause 1234"));
+    sidecar.stop();
+    folder.append("log", [1234i32, 7].map(|id| Record::new(id.to_be_bytes().to_vec(), "1")));
+    let (sidecar, admin) = with_admin(&folder, &server, "ordering_key = 'int'");
+    server.wait_for(1);
+    let remedy = sidecar.wait_for("remove the old pause with `procession admin");
+    folder.ok(&format!("{admin}{}", remedy.trim_end_matches('`')));
+    sidecar.stop();
+
+    let (_sidecar, admin) = with_admin(&folder, &server, "ordering_key = 'int'");
+    assert!(folder.ok(&format!("{admin} status")).contains("paused keys: 1234\n"));
+    assert_eq!(server.requests().len(), 1);
+    folder.ok(&format!("{admin} resume 1234"));
+    server.wait_for(2);
+    assert_eq!(server.requests()[1].key(), "1234");
+}
+
+#[test]
+fn only_a_compressed_body_has_a_content_encoding() {
+    let (folder, server) = (Folder::new(), Server::start(|_| status(200)));
+    let record =
+        |coding: &str| Record::new("a", vec![0x1f, 0x8b]).with_header("content-encoding", coding);
+    let event = record("gzip").with_header("content-type", "application/cloudevents+json");
+    folder.append("log", [record("gzip").with_payload(None), record("UTF-8"), event]);
+    folder.write("c.toml", "portable_headers = true\nunwrap_events = true");
+    to_end(&folder, &server, "--config c.toml").ok();
+    let requests = server.requests();
+    let codings = Vec::from_iter(requests.iter().map(|it| it.get("content-encoding")));
+    assert_eq!(codings, [None, None, Some("gzip")]);
+    assert_eq!(*requests[2].body, [0x1f, 0x8b]);
+}
+
+#[test]
+fn renaming_sends_no_credential_and_warns_once_about_equal_names() {
+    let (folder, server) = (Folder::new(), Server::start(|_| status(200)));
+    let names = ["_authorization", "twice", "twice", "a_b", "a.b"];
+    let record = names.iter().fold(Record::new("a", "1"), |it, name| it.with_header(name, "x"));
+    folder.append("log", [record.clone(), record]);
+    folder.write("c.toml", "portable_headers = true");
+    let warnings = to_end(&folder, &server, "--config c.toml --http-header api_key:1").err;
+    assert_eq!(["record-a-b", "api_key"].map(|it| warnings.matches(it).count()), [1, 1]);
+    assert_eq!(server.requests()[0].get("record-authorization"), None);
 }

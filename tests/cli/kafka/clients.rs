@@ -36,10 +36,20 @@ fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
         ),
         ("sasl.jaas.config=a.PlainLoginModule required password=\"s3cret;", "`sasl.password`"),
         ("ssl.truststore.password=s3cret", "`ssl.ca.location`"),
+        ("security.protocol=SASL_SSL sasl.password=s3cret", "its own line"),
+        (
+            "security.protocol=SASL_SSL\nsasl.jaas.config=a.PlainLoginModule required username=a password=s3cret;",
+            "set `sasl.mechanism`",
+        ),
         ("partitioner=random", "consistent_random"),
         ("group.id=billing", "--subscription"),
     ] {
         refuses("--properties file", properties, message);
+    }
+    refuses("-X security.protocol=SASL_SSL,sasl.password=s3cret", "", "its own -X");
+    for property in ["sasl.password:s3cret", "sasl.password:s3cret==", "a=b sasl.password=s3cret"] {
+        let ended = folder.run(&format!("cat log -X {property}"));
+        assert!(ended.code == Some(2) && !ended.err.contains("s3cret"), "{ended:?}");
     }
 }
 
@@ -76,9 +86,11 @@ fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
     };
     send(&a);
     send(&b);
-    let names = folder.ok(&consume(&format!(
+    let ended = folder.run(&consume(&format!(
         "{group}.* --pattern --until-end --exec echo $PROCESSION_LOG; exit 65"
     )));
+    assert!([&a, &b].iter().all(|it| ended.err.contains(&format!("of log \"{it}\""))), "{ended:?}");
+    let names = ended.ok();
     let listed = folder.ok(&format!("parked list --log {park}"));
     assert!(
         [&a, &b].iter().all(|it| names.contains(*it) && listed.contains(*it)),

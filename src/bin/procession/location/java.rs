@@ -1,6 +1,6 @@
 //! Converts the properties of Kafka's Java clients to those of librdkafka.
 
-const JAAS: &str = "sasl.jaas.config";
+pub(super) const JAAS: &str = "sasl.jaas.config";
 const OAUTH: &str = "pass --oauth-command";
 /// The start of a name, and what to do instead.
 const EQUIVALENTS: [(&str, &str); 19] = [

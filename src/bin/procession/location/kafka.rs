@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use procession::{ConsistentCrc32, ErrorKind, Fnv1a, KafkaLog, KafkaOptions, Protocol};
 
-use super::properties::ClientArgs;
+use super::properties::{ClientArgs, SECRETS, sets_secret};
 use super::{java, oauth, properties_file};
 use crate::error::CliError;
 
@@ -53,14 +53,28 @@ pub(crate) fn options(
 /// The library has methods for some properties, and refuses values that disagree with them.
 fn with_properties(mut options: KafkaOptions, client: &ClientArgs) -> Result<KafkaOptions, String> {
     let file = client.properties.as_deref().map(properties_file::read).transpose()?;
-    let mut last = BTreeMap::new();
+    let (mut last, mut has_java_login) = (BTreeMap::new(), false);
     for (name, value) in file.into_iter().flatten().chain(client.set.clone()) {
+        // librdkafka repeats a value that it refuses.
+        if sets_secret(&value) && !SECRETS.iter().any(|it| name.ends_with(it)) {
+            return Err(format!(
+                "the value of `{name}` contains another property; give each its own line or its own -X"
+            ));
+        }
+        has_java_login |= name == java::JAAS;
         for (name, value) in java::convert(name, value)? {
             last.insert(name.trim_start_matches("topic.").to_owned(), value.to_ascii_lowercase());
             options = options.set(name, value);
         }
     }
     let get = |name| last.get(name).map(String::as_str);
+    if has_java_login
+        && get("security.protocol").is_some_and(|it| it.starts_with("sasl"))
+        && get("sasl.mechanism").or_else(|| get("sasl.mechanisms")).is_none()
+    {
+        return Err("the login in `sasl.jaas.config` has no mechanism; set `sasl.mechanism` to PLAIN for PlainLoginModule, \
+                    or to SCRAM-SHA-256 or SCRAM-SHA-512 for ScramLoginModule".to_owned());
+    }
     options = match get("partitioner") {
         Some("consistent" | "consistent_random") => options.router(ConsistentCrc32),
         Some("fnv1a" | "fnv1a_random") => options.router(Fnv1a),

@@ -19,7 +19,7 @@ pub(crate) use procession::location::Location;
 #[cfg(feature = "kafka")]
 pub(crate) use self::kafka::options as kafka_options;
 pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
-pub(crate) use self::properties::ClientArgs;
+pub(crate) use self::properties::{ClientArgs, sets_secret};
 use crate::error::CliError;
 
 /// For clap's `value_parser`.

@@ -4,6 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+/// How the names of secret properties end.
+pub(super) const SECRETS: [&str; 6] = [
+    ".password",
+    ".passphrase",
+    ".client.secret",
+    ".key.pem",
+    ".jaas.config",
+    ".oauthbearer.config",
+];
+
 /// Client properties. They apply to every Kafka location of the command, and not to file logs.
 #[derive(Clone, Debug, Args)]
 #[command(about = None, long_about = None)]
@@ -22,8 +32,15 @@ pub(crate) struct ClientArgs {
     pub(crate) progress_bytes_max: Option<usize>,
 }
 
+/// Whether the text contains a secret property and its value.
+pub(crate) fn sets_secret(text: &str) -> bool {
+    let mut rests = SECRETS.iter().flat_map(|name| text.split(name).skip(1));
+    rests.any(|rest| rest.trim_start().starts_with(['=', ':']))
+}
+
 fn property(text: &str) -> Result<(String, String), &'static str> {
-    match text.split_once('=') {
+    // After another separator, the `=` is a part of the value, which may be a password.
+    match text.split_once('=').filter(|(name, _)| !name.trim().contains([':', ' ', '\t', ','])) {
         Some((name, value)) if !name.trim().is_empty() => {
             Ok((name.trim().to_owned(), value.trim().to_owned()))
         }

@@ -1,6 +1,7 @@
 //! Prints the warnings that the library reports through `tracing`, such as a full volume or a peer with another token.
 
 use std::fmt::{Debug, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Map, Value};
@@ -24,6 +25,8 @@ const PARTITION_TARGETS: [&str; 2] =
     ["procession_core::consumer::driver::claim", "procession_core::consumer::engine::hooks"];
 
 static IS_SERVICE: AtomicBool = AtomicBool::new(false);
+/// Set by [`log_warnings`].
+static IF_STUCK: OnceLock<&str> = OnceLock::new();
 
 /// Prints the library's warnings, after passing their text through `hide_secrets`.
 pub(crate) fn install(hide_secrets: fn(String) -> String) {
@@ -35,6 +38,12 @@ pub(crate) fn install(hide_secrets: fn(String) -> String) {
 /// `on_warning`.
 pub(crate) fn log_as_service() {
     IS_SERVICE.store(true, Ordering::Relaxed);
+    tracing::callsite::rebuild_interest_cache();
+}
+
+/// Like [`log_as_service`], for the consumer's warnings only. `if_stuck` ends the one about a slow turn.
+pub(crate) fn log_warnings(if_stuck: &'static str) {
+    IF_STUCK.get_or_init(|| if_stuck);
     tracing::callsite::rebuild_interest_cache();
 }
 
@@ -58,7 +67,9 @@ impl Subscriber for Events {
             && (target.starts_with(LIBRARY) || (target == SERVER_TARGET && level <= Level::WARN))
             && target != OUTCOME_TARGET
             && (level <= Level::WARN || messages::is_json() || !PARTITION_TARGETS.contains(&target))
-            && (is_service() || metadata.fields().field(HOOK_FIELD).is_none())
+            && (is_service()
+                || IF_STUCK.get().is_some()
+                || metadata.fields().field(HOOK_FIELD).is_none())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -68,6 +79,12 @@ impl Subscriber for Events {
     fn event(&self, event: &Event<'_>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
+        match fields.values.get(HOOK_FIELD).and_then(Value::as_str) {
+            // The handler is the CLI's own, so its user has no remedy.
+            Some("handler_blocks") => return,
+            Some("turn_slow") => fields.message.extend(IF_STUCK.get().copied()),
+            _ => {}
+        }
         // The message of a consumer's warning has its context already.
         let is_complete = messages::is_json() || fields.values.contains_key(HOOK_FIELD);
         let message = if is_complete { fields.message } else { fields.context + &fields.message };

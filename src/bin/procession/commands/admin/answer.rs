@@ -1,5 +1,7 @@
 //! Reads the JSON of a server, which may have more or fewer fields than this version knows.
 
+use std::collections::BTreeSet;
+
 use procession::GroupKey;
 use serde_json::Value;
 
@@ -27,6 +29,11 @@ pub(super) fn age(seconds: &Value) -> String {
 
 pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The names of the logs in a list of partitions or groups.
+pub(super) fn logs(list: &Value) -> BTreeSet<&str> {
+    items(list).iter().filter_map(|it| it["log"].as_str()).collect()
 }
 
 pub(super) fn key(value: &Value) -> Option<GroupKey> {

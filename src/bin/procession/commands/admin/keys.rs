@@ -3,8 +3,8 @@
 use procession::GroupKey;
 use serde_json::Value;
 
-use super::answer::{age, items, key_argument, report_action, require_complete, text, words};
-use super::resolve::each_key;
+use super::answer::{age, items, key_argument, logs, report_action, require_complete, text, words};
+use super::resolve::{self, each};
 use super::server::{Query, Server};
 use super::tenants;
 use crate::error::CliError;
@@ -42,20 +42,33 @@ pub(super) struct TargetArgs {
 }
 
 pub(super) fn explain(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
-    each_key(server, &args.key, |key| explain_key(server, key, out))
+    let mut answers = Vec::new();
+    for key in resolve::keys(server, &args.key)? {
+        answers.push((server.get("explain", Query::default().key("key", &key))?, key));
+    }
+    // Each spelling of the key is idle in the logs that have another.
+    let mut groups = answers.iter().flat_map(|(answer, _)| items(&answer["groups"]));
+    let shows_idle = answers.len() == 1 || groups.all(|it| it["state"] == "idle");
+    each(&answers, |(answer, key)| explain_key(server, key, answer, shows_idle, out))
 }
 
-fn explain_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliError> {
-    let answer = server.get("explain", Query::default().key("key", key))?;
+fn explain_key(
+    server: &Server,
+    key: &GroupKey,
+    answer: &Value,
+    shows_idle: bool,
+    out: Output,
+) -> Result<(), CliError> {
+    let names_log = logs(&answer["groups"]).len() > 1;
     let mut lines = Vec::new();
-    for group in items(&answer["groups"]) {
+    for group in items(&answer["groups"]).iter().filter(|it| shows_idle || it["state"] != "idle") {
         let rest = group["summary"].as_str().and_then(|it| it.strip_prefix(&format!("\"{key}\"")));
         lines.push(match rest {
             Some(rest) => format!("\"{}\"{}\n", names::of_group(Some(key)), text(&rest.into())),
             None => format!("{}\n", text(&group["summary"])),
         });
         lines.push(format!("  log: {}, owner: {}\n", text(&group["log"]), text(&group["owner"])));
-        lines.extend(remedies(server, group).iter().map(|line| format!("  {line}\n")));
+        lines.extend(remedies(server, group, names_log).iter().map(|line| format!("  {line}\n")));
     }
     // The text may be the name of a tenant instead.
     let may_be_tenant =
@@ -66,11 +79,11 @@ fn explain_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliEr
         && tenant["known"] == true
     {
         lines.insert(0, tenants::describe(server, &tenant));
-    } else if is_unseen(&answer) {
+    } else if shows_idle && is_unseen(answer) {
         lines.push(format!("{UNSEEN}\n"));
     }
-    out.report(&answer, &lines.concat())?;
-    require_complete(&answer)
+    out.report(answer, &lines.concat())?;
+    require_complete(answer)
 }
 
 fn is_unseen(explained: &Value) -> bool {
@@ -90,7 +103,8 @@ pub(super) fn set_paused(
     let Some(name) = &args.key else {
         return set_target_paused(server, args, None, is_paused, out);
     };
-    each_key(server, name, |key| {
+    let keys = resolve::keys(server, name)?;
+    each(&keys, |key| {
         set_target_paused(server, args, Some(key), is_paused, out)?;
         if is_paused
             && server
@@ -100,7 +114,27 @@ pub(super) fn set_paused(
             note(&format!("{UNSEEN}; the pause holds for any records that it gets"));
         }
         Ok(())
-    })
+    })?;
+    if is_paused && name.bytes()?.is_none() {
+        report_spellings(server, name, &keys)?;
+    }
+    Ok(())
+}
+
+/// A pause applies to bytes. Fails with several logs, because each usually has its own key schema.
+fn report_spellings(server: &Server, name: &KeyName, paused: &[GroupKey]) -> Result<(), CliError> {
+    let paused = Vec::from_iter(paused.iter().map(names::exact)).join(", ");
+    let message = format!(
+        "{name} still runs where its bytes differ, as in another topic or schema; set `ordering_key` instead of the key \
+         format, or also pause each `exact_key` (hex:…) that `procession cat LOG --json {}--key KEY` prints; only these \
+         keys are paused: {paused}",
+        names::key_format_option()
+    );
+    if logs(&server.get("subscription", Query::default())?["partitions"]).len() > 1 {
+        return Err(message.into());
+    }
+    note(&message);
+    Ok(())
 }
 
 fn set_target_paused(
@@ -129,7 +163,7 @@ fn set_target_paused(
 }
 
 pub(super) fn retry(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
-    each_key(server, &args.key, |key| retry_key(server, key, out))
+    each(&resolve::keys(server, &args.key)?, |key| retry_key(server, key, out))
 }
 
 fn retry_key(server: &Server, key: &GroupKey, out: Output) -> Result<(), CliError> {
@@ -152,8 +186,8 @@ pub(super) fn state(group: &Value) -> String {
     }
 }
 
-/// The commands that change the state of a group.
-pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
+/// The commands that change the state of a group. `names_log` is for a subscription with several logs.
+pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<String> {
     let keyed = |purpose: &str, verb: &str| {
         let command = server.command(&format!("{verb} {}", key_argument(&group["key"])));
         (!group["key"].is_null()).then(|| format!("{purpose}: {command}"))
@@ -180,7 +214,11 @@ pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
             let all = format!("if all keys are paused: {}", server.command("resume --all"));
             vec![tenant, Some(all), skip()]
         }
-        "parked" | "cascading" => vec![keyed("after fixing the cause", "redrive")],
+        "parked" | "cascading" => {
+            let log = group["log"].as_str().filter(|_| names_log);
+            let log = log.map(|it| format!(" --log={}", shell_word(it))).unwrap_or_default();
+            vec![keyed("after fixing the cause", &format!("redrive{log}"))]
+        }
         _ => Vec::new(),
     };
     lines.into_iter().flatten().collect()

@@ -4,7 +4,7 @@ use procession::GroupKey;
 use serde_json::{Value, json};
 
 use super::answer::key_argument;
-use super::resolve::each_key_with_letters;
+use super::resolve::{each_key_with_letters, require_log};
 use super::server::{Query, Server};
 use super::tenants;
 use crate::error::CliError;
@@ -102,6 +102,9 @@ impl Whose {
         log: Option<&str>,
         command: impl Fn(&Target<'_>) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
+        if let Some(log) = log {
+            require_log(server, log)?;
+        }
         match &self.key {
             Some(name) => each_key_with_letters(server, name, log, |key| {
                 command(&Target { whose: self, key: Some(key), log })

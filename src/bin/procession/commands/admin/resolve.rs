@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use procession::GroupKey;
 use serde_json::Value;
 
-use super::answer::{items, key};
+use super::answer::{items, key, logs};
 use super::server::{Query, Server};
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
@@ -29,14 +29,10 @@ pub(super) fn adopt_key_format(server: &Server) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Runs a command for each key of this name. There are several if their schemas differ.
-pub(super) fn each_key(
-    server: &Server,
-    name: &KeyName,
-    command: impl Fn(&GroupKey) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+/// The known keys of this name. There are several if their schemas differ.
+pub(super) fn keys(server: &Server, name: &KeyName) -> Result<Vec<GroupKey>, CliError> {
     if let Some(key) = name.bytes()? {
-        return command(&key);
+        return Ok(vec![key]);
     }
     let (view, mut keys) = (server.get("subscription", Query::default())?, BTreeSet::new());
     keys.extend(items(&view["paused_groups"]).iter().filter_map(key));
@@ -45,10 +41,10 @@ pub(super) fn each_key(
         Ok(letters) => collect(&letters, &mut keys),
         Err(error) => note(&format!("cannot list the parked keys: {error}")),
     }
-    run(name, keys, "stuck, paused or parked", command)
+    named(name, keys, "stuck, paused or parked")
 }
 
-/// Like [`each_key`], for the keys that have dead letters, optionally from one `log`.
+/// Runs a command for each key of this name that has dead letters, optionally from one `log`.
 pub(super) fn each_key_with_letters(
     server: &Server,
     name: &KeyName,
@@ -60,7 +56,32 @@ pub(super) fn each_key_with_letters(
     }
     let mut keys = BTreeSet::new();
     collect(&letters(server, log)?, &mut keys);
-    run(name, keys, "parked or dead-lettered", command)
+    each(&named(name, keys, "parked or dead-lettered")?, command)
+}
+
+/// A refusal for one key does not leave out the others.
+pub(super) fn each<T>(
+    keys: &[T],
+    command: impl Fn(&T) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let results: Vec<_> = keys.iter().map(command).collect();
+    results.into_iter().collect()
+}
+
+/// Accepts a log that is no longer consumed, if it has dead letters.
+pub(super) fn require_log(server: &Server, log: &str) -> Result<(), CliError> {
+    if server.get("dead-letters", Query::default().with("limit", 0).with("log", log))?["total"] != 0
+    {
+        return Ok(());
+    }
+    let view = server.get("subscription", Query::default())?;
+    let known = logs(&view["partitions"]);
+    if known.is_empty() || known.contains(log) {
+        return Ok(());
+    }
+    let known = Vec::from_iter(known).join(", ");
+    Err(format!("the consumer lists no log named {log:?}; pass one of these to --log: {known}")
+        .into())
 }
 
 fn letters(server: &Server, log: Option<&str>) -> Result<Value, CliError> {
@@ -73,12 +94,11 @@ fn collect(answer: &Value, keys: &mut BTreeSet<GroupKey>) {
     fields.chain(items(answer)).for_each(|it| collect(it, keys));
 }
 
-fn run(
+fn named(
     name: &KeyName,
     mut keys: BTreeSet<GroupKey>,
     state: &str,
-    command: impl Fn(&GroupKey) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+) -> Result<Vec<GroupKey>, CliError> {
     keys.retain(|key| name.matches(key));
     if keys.is_empty() {
         let format = shell_word(&names::key_format().map(ToString::to_string).unwrap_or_default());
@@ -88,7 +108,5 @@ fn run(
         )
         .into());
     }
-    // A refusal for one key must not leave out the others.
-    let results: Vec<_> = keys.iter().map(command).collect();
-    results.into_iter().collect()
+    Ok(Vec::from_iter(keys))
 }

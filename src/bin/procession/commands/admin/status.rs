@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::answer::{age, items, key_name, tenant_name, text, words};
+use super::answer::{age, items, key_name, logs, tenant_name, text, words};
 use super::keys::{remedies, state};
 use super::server::{Query, Server};
 use super::tenants;
@@ -209,6 +209,12 @@ fn keys(server: &Server, view: &Value) -> String {
         lists.iter().flat_map(|list| items(&view[*list])).filter(is_stuck).collect();
     let mut seen = BTreeSet::new();
     stuck.retain(|it| seen.insert(["log", "partition", "key"].map(|field| it[field].to_string())));
+    // In the order of a partition, a record is listed under its key and again without one.
+    let place =
+        |it: &Value| [&it["log"], &it["partition"], &it["head"]["offset"]].map(Value::to_string);
+    let keyed: BTreeSet<_> =
+        stuck.iter().copied().filter(|it| !it["key"].is_null()).map(place).collect();
+    stuck.retain(|it| !it["key"].is_null() || it["head"].is_null() || !keyed.contains(&place(it)));
     if stuck.is_empty() {
         return String::new();
     }
@@ -216,6 +222,7 @@ fn keys(server: &Server, view: &Value) -> String {
     stuck.sort_by(|a, b| head_age(b).total_cmp(&head_age(a)));
     let [a, b, c, d] = ["PARTITION", "OFFSET", "RECORDS", "ATTEMPTS"].map(|head| (head, Right));
     let mut table = Table::new([("STUCK KEY", Left), ("OWNER", Left), a, b, c, d, ("STATE", Left)]);
+    let names_log = logs(&view["partitions"]).len() > 1;
     for it in stuck.iter().take(KEYS_MAX) {
         let [owner, partition, records, attempts] =
             ["owner", "partition", "records", "attempts"].map(|field| text(&it[field]));
@@ -225,7 +232,7 @@ fn keys(server: &Server, view: &Value) -> String {
         let offset = text(&it["head"]["offset"]);
         table.row(
             [key_name(&it["key"]), owner, partition, offset, records, attempts, state(it)],
-            error.into_iter().chain(remedies(server, it)).collect(),
+            error.into_iter().chain(remedies(server, it, names_log)).collect(),
         );
     }
     let more = stuck.len().saturating_sub(KEYS_MAX) as u64;

@@ -3,10 +3,12 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use procession::{AbsentKey, Class, ConsumerBuilder, GroupKey, Order, Policy};
+use procession::{
+    AbsentKey, Class, ConsumerBuilder, Control, Error, GroupKey, Handle, Order, Policy,
+};
 
 use super::config::{AbsentKeyName, Config, OrderName, tenant_of};
-use crate::output::names;
+use crate::output::{names, note};
 
 /// The hashes of recent tenants. The consumer forgets a tenant between its records, but `admin limit` must know it.
 static TENANTS: [AtomicU64; 1 << 14] = [const { AtomicU64::new(0) }; 1 << 14];
@@ -76,6 +78,30 @@ pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBu
         true => builder.trust_function_names(),
         false => builder,
     }
+}
+
+/// Extends the stored pauses of whole record keys to their ordering keys. Call it before the consumer runs.
+///
+/// The old pauses stay, because replicas with the earlier settings may still run.
+pub(super) async fn copy_pauses(handle: &Handle, config: &Config) -> Result<(), Error> {
+    let Some(format) = &config.ordering_key else { return Ok(()) };
+    handle.refresh_controls().await?;
+    for control in handle.stored_controls().unwrap_or_default() {
+        // The ordering key "1234" also has the length of an `int`.
+        if let Control::PauseGroup(old) = control
+            && old.as_str().and_then(|it| format.encode(it)).is_none()
+            && let Some(new) = format.decode(old.as_ref()).map(GroupKey::from)
+            && new != old
+        {
+            let (name, old) = (names::quoted(Some(&new)), names::hex(old.as_ref()));
+            handle.store_control(Control::PauseGroup(new)).await?;
+            note(&format!(
+                "{name} is paused at every start, because it has a pause from before `ordering_key` was set; once all \
+                 replicas have that setting, remove the old pause with `procession admin resume {old}`"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// What avoids the stop that `error` reports.

@@ -17,7 +17,7 @@ use std::error::Error as _;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use procession::{Consumer, Error, ErrorKind, Failure, Summary, Turn, Warning};
+use procession::{Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Summary, Turn, Warning};
 
 pub(crate) use self::args::Args;
 use self::config::{Config, PolicyName};
@@ -89,20 +89,7 @@ async fn consume(
     }
     builder = settings::apply(builder, args, config, logs).await?;
     if !logging::is_service() {
-        let halt = Arc::clone(&halt);
-        let if_stuck = match (&args.exec, config.turn_timeout) {
-            (None, _) => "; standard output is not being read",
-            (Some(_), None) => " with --timeout",
-            (Some(_), Some(_)) => "",
-        };
-        builder = builder.on_warning(move |warning| {
-            // The handler is the CLI's own, so its user has no remedy for that warning.
-            if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
-                let advice =
-                    if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
-                note(&respell::keys_in(&format!("{warning}{advice}")));
-            }
-        });
+        builder = print_warnings(builder, args, config, Arc::clone(&halt));
     }
     let commands = args.exec.as_deref().map(|script| Commands::new(script, config.turn_timeout));
     let commands = commands.transpose()?.map(Arc::new);
@@ -111,6 +98,8 @@ async fn consume(
         builder = builder.on_revoked(move |claims| commands.revoke(claims));
     }
     let consumer = builder.build()?;
+    sources::report_no_match(args, &consumer.handle());
+    keys::copy_pauses(&consumer.handle(), config).await?;
     let endpoint = push.as_ref().map(Push::endpoint);
     let _server = args.admin.serve(consumer.handle(), endpoint.clone())?;
 
@@ -157,6 +146,31 @@ async fn consume(
         }
         (Ok(summary), None) => report(&summary, interrupted, config),
     }
+}
+
+fn print_warnings(
+    builder: ConsumerBuilder,
+    args: &Args,
+    config: &Config,
+    halt: Arc<OnceLock<Halt>>,
+) -> ConsumerBuilder {
+    let if_stuck = match (&args.exec, config.turn_timeout) {
+        (None, _) => "; standard output is not being read",
+        (Some(_), None) => " with --timeout",
+        (Some(_), Some(_)) => "",
+    };
+    if sources::are_several(args) {
+        // A `Warning` has only the number of its log, while its event has the name.
+        logging::log_warnings(if_stuck);
+        return builder;
+    }
+    builder.on_warning(move |warning| {
+        // The handler is the CLI's own, so its user has no remedy for that warning.
+        if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
+            let advice = if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
+            note(&respell::keys_in(&format!("{warning}{advice}")));
+        }
+    })
 }
 
 async fn run_blocking(

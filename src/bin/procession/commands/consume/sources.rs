@@ -1,11 +1,12 @@
 //! The logs that a consumer reads: one log, a list of topics, or the topics that match a pattern.
 
-use procession::ConsumerBuilder;
+use procession::{ConsumerBuilder, Handle};
 
 use super::args::Args;
 use super::config::Config;
 use crate::error::CliError;
 use crate::location::Location;
+use crate::output::note;
 
 pub(super) fn are_several(args: &Args) -> bool {
     args.pattern
@@ -41,10 +42,7 @@ pub(super) async fn locations(args: &Args, config: &Config) -> Result<Vec<Locati
     topics.retain(|name| !config.written_logs().any(|log| is_named(log, name)));
     match (args.until_end, topics.is_empty()) {
         (false, _) => Ok(Vec::new()),
-        (true, true) => {
-            Err(format!("no source topic matches {topic:?}; the pattern must match a whole name")
-                .into())
-        }
+        (true, true) => Err(no_match(topic).into()),
         (true, false) => Ok(topics.iter().map(|it| at(it)).collect()),
     }
 }
@@ -52,6 +50,20 @@ pub(super) async fn locations(args: &Args, config: &Config) -> Result<Vec<Locati
 /// Subscribes to the topics that match now or later.
 pub(super) async fn follow(args: &Args) -> Result<ConsumerBuilder, CliError> {
     pattern::subscribe(args).await
+}
+
+pub(super) fn report_no_match(args: &Args, handle: &Handle) {
+    if let Location::Kafka { topic, .. } = &args.log.location
+        && handle.log_uuids().is_empty()
+    {
+        note(&format!("{}; waiting for such a topic", no_match(topic)));
+    }
+}
+
+fn no_match(pattern: &str) -> String {
+    format!(
+        "no source topic matches \"{pattern}\"; the pattern is a regular expression for the whole name, such as orders-.*"
+    )
 }
 
 #[cfg(feature = "kafka")]

@@ -129,18 +129,29 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         return Err(format!("partition {number} does not exist; use one from 0 to {last}").into());
     }
     let mut entries = Vec::new();
+    // A subscription may have several topics, even if only one has letters yet.
+    let mut names_source = matches!(args.log.location, Location::Kafka { .. });
     for location in &args.park {
         let park = Readable::open(location, &args.log.client).await?.log();
-        let groups = Letters::new(park).list().await?.into_iter();
-        entries.extend(groups.filter(|it| it.origin.log == info.uuid).map(|it| (location, it)));
+        let groups = Letters::new(park).list().await?;
+        names_source |= groups.iter().any(|it| it.origin.log != info.uuid);
+        entries.extend(
+            groups.into_iter().filter(|it| it.origin.log == info.uuid).map(|it| (location, it)),
+        );
     }
     // Groups that wait come before plain dead letters.
     entries.sort_by_key(|(_, group)| group.kind == LetterKind::Dead);
     let mut unseen = Vec::new();
     for name in &names {
         let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name).collect();
-        let subject =
-            Subject { args: &args, log: &log, name, offsets: subscriptions.offsets(name), entries };
+        let subject = Subject {
+            args: &args,
+            log: &log,
+            name,
+            offsets: subscriptions.offsets(name),
+            entries,
+            names_source,
+        };
         let explanations = subject.explain_name().await?;
         if explanations.is_empty() {
             unseen.push(format!("{name:?}"));
@@ -173,6 +184,8 @@ struct Subject<'a> {
     name: &'a str,
     offsets: SubscriptionOffsets,
     entries: Vec<&'a Entry<'a>>,
+    /// Whether a redrive needs `--source` to leave out the same key of other logs.
+    names_source: bool,
 }
 
 impl<'a> Subject<'a> {
@@ -341,7 +354,7 @@ async fn explain<'a>(
             head.offset
         ));
     }
-    advice.extend(own.iter().map(|entry| redrive_advice(entry)));
+    advice.extend(own.iter().map(|entry| redrive_advice(entry, subject.names_source)));
     if let Some(opaque) = opaque {
         advice.push(opaque.advice().into());
     } else if state == State::Unknown && !found.is_complete {
@@ -351,7 +364,7 @@ async fn explain<'a>(
     }
     if advice.is_empty() && !lacks_park_log {
         advice.push(format!(
-            "Nothing to do for the consumer. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format. With an ordering key, use `procession admin explain`."
+            "With an ordering key, use `procession admin explain`: this command searches only record keys.\nNothing to do for any other consumer. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format."
         ));
     }
     let now = Timestamp::from(SystemTime::now()).as_millis();
@@ -385,23 +398,25 @@ fn lacks_park_log(progress: &Progress, entries: &[&Entry<'_>]) -> bool {
     progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead)
 }
 
-fn redrive_advice((location, group): &Entry<'_>) -> String {
+fn redrive_advice((location, group): &Entry<'_>, names_source: bool) -> String {
     if group.ordered {
         return "A redrive has been requested. It proceeds while a member is running.".to_owned();
     }
     let kind = if group.kind == LetterKind::Parked { "parked" } else { "dead" };
     let (log, key) = (shell_word(&location.to_string()), names::of_group(group.group.as_ref()));
     let format = names::key_format_option();
+    let source = group.source_name.as_deref().filter(|_| names_source);
+    let source = source.map(|it| format!("--source={} ", shell_word(it))).unwrap_or_default();
     let separator = if key.starts_with('-') { "-- " } else { "" };
     format!(
-        "Fix the cause, then run: procession {kind} redrive --log {log} {format}{separator}{}",
+        "Fix the cause, then run: procession {kind} redrive --log {log} {source}{format}{separator}{}",
         shell_word(&key)
     )
 }
 
 fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
     let state = match it.state {
-        State::Idle => "idle; it has no unfinished record".to_owned(),
+        State::Idle => "idle, unless the subscription has an ordering key".to_owned(),
         State::Unfinished => "unfinished".to_owned(),
         State::Isolated => "isolated; its backlog is read separately".to_owned(),
         State::CrashSuspect => {

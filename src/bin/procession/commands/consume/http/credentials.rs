@@ -14,6 +14,7 @@ use sha2::Sha256;
 use super::rotation::Rotating;
 use crate::commands::token::read_secret;
 use crate::error::CliError;
+use crate::output::note;
 use crate::text_file;
 
 pub(crate) const TOKEN_VARIABLE: &str = "PROCESSION_HTTP_TOKEN";
@@ -68,6 +69,12 @@ impl Credentials {
             return Err(
                 "there is both a bearer token and an Authorization header; remove one".into()
             );
+        }
+        for name in fixed.current().keys().filter(|it| it.as_str().contains('_')) {
+            note(&format!(
+                "proxies and servers may drop the header {name}, because it has an underscore; use a hyphen if your \
+                 service accepts it"
+            ));
         }
         Ok(Self { authorization, fixed, keys })
     }

@@ -24,6 +24,7 @@ const TIME_MAX: Duration = Duration::from_secs(253_402_300_800);
 const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 const ENCODING: &str = "content-encoding";
+const CODINGS: [&str; 7] = ["br", "compress", "deflate", "gzip", "x-compress", "x-gzip", "zstd"];
 /// Names that a record's `ce_` headers cannot set. Attribute names have no hyphens, which SDKs refuse.
 const RESERVED: [&str; 14] = [
     "attempt",
@@ -143,7 +144,10 @@ impl Events {
 
     fn unwrapped(&self, record: &Record) -> Result<Option<Record>, Failure> {
         if self.settings.unwrap_events {
-            return structured::unwrap(record);
+            let is_compressed = record.headers().iter().any(|(name, value)| {
+                name.eq_ignore_ascii_case(ENCODING) && value.is_some_and(is_coding)
+            });
+            return structured::unwrap(record, is_compressed);
         }
         if !self.event_warning.is_completed() && structured::is_declared(record) {
             self.event_warning.call_once(|| note(
@@ -175,14 +179,17 @@ impl Events {
             }
             headers.insert(name!("ce-partitionkey"), key);
         }
-        for (name, value) in record.headers() {
+        let with_encoding =
+            self.settings.portable_headers && record.payload().is_some_and(|it| !it.is_empty());
+        for (original, value) in record.headers() {
             let value = value.unwrap_or_default();
-            let (name, value, replaces) =
-                match standard(name, value, self.settings.portable_headers) {
-                    Some((name, value)) => (name, value, true),
-                    None if self.selects(name) => (self.record_header(name), encoded(value), false),
-                    None => continue,
-                };
+            let (name, value, replaces) = match standard(original, value, with_encoding) {
+                Some((name, value)) => (name, value, true),
+                None if self.selects(original) => {
+                    (self.record_header(original), encoded(value), false)
+                }
+                None => continue,
+            };
             (bytes, count) = (bytes + name.len() + value.len(), count + 1);
             if bytes > RECORD_BYTES_MAX || count > RECORD_HEADERS_MAX {
                 return Err(too_large(
@@ -192,18 +199,29 @@ impl Events {
             let name = HeaderName::try_from(name).expect("the name is encoded and short");
             if replaces {
                 headers.insert(name, value);
-            } else {
-                headers.append(name, value);
+            } else if headers.append(name, value) {
+                self.report_merge(record, original);
             }
         }
         Ok(())
     }
 
+    fn report_merge(&self, record: &Record, name: &str) {
+        if !self.settings.portable_headers || self.header_warning.is_completed() {
+            return;
+        }
+        let sent = portable(name);
+        let merges = |it: &str| it != name && self.selects(it) && portable(it) == sent;
+        if let Some((other, _)) = record.headers().iter().find(|(it, _)| merges(it)) {
+            self.header_warning.call_once(|| note(&format!(
+                "the record headers {other:?} and {name:?} are both sent as record-{sent}; select one with \
+                 `record_headers`")));
+        }
+    }
+
     fn record_header(&self, name: &str) -> String {
         if self.settings.portable_headers {
-            let words =
-                name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
-            return format!("record-{}", Vec::from_iter(words).join("-"));
+            return format!("record-{}", portable(name));
         }
         if name.eq_ignore_ascii_case(ENCODING)
             || name.contains(|c: char| !c.is_ascii_alphanumeric() && c != '-')
@@ -216,13 +234,26 @@ impl Events {
     }
 
     fn selects(&self, name: &str) -> bool {
-        !["host", "authorization"].iter().any(|it| name.eq_ignore_ascii_case(it))
+        let renamed = self.settings.portable_headers.then(|| portable(name));
+        let sent = renamed.as_deref().unwrap_or(name);
+        !["host", "authorization"].iter().any(|it| sent.eq_ignore_ascii_case(it))
             && self
                 .settings
                 .record_headers
                 .as_ref()
                 .is_none_or(|names| names.iter().any(|it| it == name))
     }
+}
+
+fn portable(name: &str) -> String {
+    let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+    Vec::from_iter(words).join("-").to_ascii_lowercase()
+}
+
+/// Some producers put a character set in `content-encoding`, which servers refuse.
+fn is_coding(value: &[u8]) -> bool {
+    let mut parts = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    parts.all(|part| CODINGS.iter().any(|it| part.eq_ignore_ascii_case(it.as_bytes())))
 }
 
 /// Distinguishes records that have had the same offset in a restored log. Receivers store it, so it must never change.
@@ -243,7 +274,7 @@ fn standard(name: &str, value: &[u8], with_encoding: bool) -> Option<(String, He
     let plain = ["content-type", "traceparent", "tracestate"];
     if let Some(name) = plain
         .into_iter()
-        .chain(with_encoding.then_some(ENCODING))
+        .chain((with_encoding && is_coding(value)).then_some(ENCODING))
         .find(|it| name.eq_ignore_ascii_case(it))
     {
         let value = HeaderValue::from_bytes(value.trim_ascii()).ok();

@@ -20,12 +20,14 @@ pub(super) fn is_declared(record: &Record) -> bool {
 }
 
 /// `None` for any other record. An event is also recognised by its attributes, because few producers declare it.
-pub(super) fn unwrap(record: &Record) -> Result<Option<Record>, Failure> {
+pub(super) fn unwrap(record: &Record, is_compressed: bool) -> Result<Option<Record>, Failure> {
     match convert(record) {
-        None if is_declared(record) && record.payload().is_some() => Err(Failure::permanent(
-            "cannot send the record: it is declared as a CloudEvent, but is not a valid one with `specversion`, `id`, \
+        None if is_declared(record) && !is_compressed && record.payload().is_some() => {
+            Err(Failure::permanent(
+                "cannot send the record: it is declared as a CloudEvent, but is not a valid one with `specversion`, `id`, \
              `source` and `type`",
-        )),
+            ))
+        }
         converted => Ok(converted),
     }
 }
