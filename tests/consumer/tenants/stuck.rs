@@ -137,19 +137,19 @@ fn in_an_outage_of_all_tenants_they_share_the_probes_and_each_recovers_by_itself
 }
 
 #[test]
-fn an_outage_of_a_small_tenant_delays_the_policy_by_a_minute_for_each_key() {
+fn an_outage_of_a_small_tenant_delays_the_policy_by_a_minute_for_one_key_and_by_15_for_several() {
     for retry in [Retry::default(), Retry::for_up_to(ms(20_000))] {
-        for keys in [1, 3, 9] {
+        for (keys, minutes) in [(1, 1), (3, 15), (9, 15)] {
             let site = site(1);
             site.add(0..1, "failing", 0..keys, 1);
             site.run(site.guarded().retry(retry.clone()), async |handle| {
-                for _ in 0..keys * 6 - 1 {
+                for _ in 0..minutes * 6 - 1 {
                     site.send("quiet", 20, 20).await;
                     site.sleep(10_000).await;
                 }
                 site.expect_quiet_is_prompt().await;
                 assert_eq!(handle.counts().groups_blocked, 0, "{keys} keys");
-                site.sleep(30_000).await;
+                site.sleep(40_000).await;
                 assert_eq!(handle.counts().groups_blocked, keys, "{keys} keys");
             });
         }
@@ -407,6 +407,10 @@ fn health_reports_a_redrive_that_waits_for_stuck_ones() {
         );
         site.failure.set(|_| Some(Failure::permanent("closed")));
         site.sleep(70_000).await;
-        assert_eq!(handle.health().problems, []);
+        let problems = handle.health().problems;
+        assert!(
+            matches!(problems[..], [HealthProblem::TurnsFailing { records: 60, .. }]),
+            "{problems:?}"
+        );
     });
 }

@@ -135,7 +135,7 @@ impl Engine {
         if failure.postpones_tenant() {
             delay = delay.min(POSTPONE_TENANT_MAX);
             self.update(|state, effects| {
-                state.note_wait(running.id, later(now, delay), now, effects)
+                state.note_wait(running.id, later(now, delay), now, effects);
             });
             if self.locked(|state| state.postpone_tenant(running.id, later(now, delay), now)) {
                 self.notify_cancelled();
