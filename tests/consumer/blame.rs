@@ -14,7 +14,7 @@ use procession::{
 use procession_memory::MemoryLog;
 
 use crate::common::{ms, run_during};
-use crate::support::{Virtual, fill};
+use crate::support::{Virtual, fill, round_robin};
 
 const TURN: Duration = Duration::from_millis(40);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -160,6 +160,18 @@ fn an_overloaded_service_finishes_its_backlog_at_about_its_capacity() {
 }
 
 #[test]
+fn a_service_that_finishes_two_calls_within_the_timeout_is_not_overloaded_again_and_again() {
+    let shop = Shop::new(0, MINUTE);
+    let queue = Queue::new(&shop, 1, ms(1_010));
+    shop.world.block_on(fill(shop.log.clone(), round_robin(6, 600)));
+    let run =
+        shop.builder().turn_timeout(ms(3_000)).until_end().run_local(async |_| queue.call().await);
+    let summary = shop.world.block_on(run).unwrap();
+    assert!(summary.records_done == 600 && summary.turns_failed <= 66, "{summary:?}");
+    assert!(shop.world.elapsed() < ms(750_000), "{:?}", shop.world.elapsed());
+}
+
+#[test]
 fn a_burst_that_overloads_the_service_parks_nothing_at_any_traffic() {
     cross(|shop| {
         let queue = Queue::new(shop, 1, ms(250));
@@ -256,6 +268,22 @@ fn health_says_when_every_record_is_rejected() {
             assert_eq!(handle.health().problems, []);
         });
     });
+}
+
+#[test]
+fn health_says_when_all_of_a_few_keys_are_parked_and_their_records_keep_coming() {
+    let shop = Shop::new(0, MINUTE);
+    shop.run(
+        shop.builder(),
+        async |_| Err(Failure::permanent("422")),
+        async |handle| {
+            for is_reported in [false, true] {
+                fill(shop.log.clone(), round_robin(8, 8)).await;
+                shop.world.sleep(MINUTE).await;
+                assert_eq!(handle.health().problems.len(), usize::from(is_reported));
+            }
+        },
+    );
 }
 
 #[test]

@@ -49,6 +49,13 @@ impl NoSuccess {
         (failures.records, failures.last) = (failures.records + 1, now);
     }
 
+    /// A record follows a failed one into a dead-letter log. Once a few keys are all parked, no turn is left to fail.
+    pub(super) const fn diverted(&mut self, now: Instant) {
+        if let Some(failures) = &mut self.failures {
+            failures.last = now;
+        }
+    }
+
     /// How many records in a row have failed, if that is enough to report.
     pub(super) fn failing_records(&self, now: Instant) -> Option<u64> {
         let Failures { records, first, last } = *self.failures.as_ref()?;

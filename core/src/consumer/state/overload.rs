@@ -10,8 +10,10 @@ use crate::executor::TurnId;
 use crate::runtime::later;
 use crate::types::GroupKey;
 
-/// Close to the timeout, the limit grows this much more slowly, because passing it repeats every queued call.
-const SLOW_GROWTH: f64 = 16.0;
+/// The part of the timeout that a turn would take with one more in the queue, above which the limit grows slowly.
+const NEAR_TIMEOUT: f64 = 0.85;
+/// It then grows this much more slowly, because passing the timeout repeats every queued call.
+const SLOW_GROWTH: f64 = 32.0;
 /// The most groups, and tenants, that are remembered as timed out.
 const TIMED_OUT_MAX: usize = 100_000;
 
@@ -35,6 +37,8 @@ struct Limit {
     tenants: HashSet<GroupKey>,
     /// Their running turns.
     running: HashSet<TurnId>,
+    /// Those may hang. That is false once one of them has succeeded, until nothing succeeds during a timeout.
+    may_hang: bool,
 }
 
 /// A turn that has timed out.
@@ -103,6 +107,7 @@ impl Overload {
             let (groups, tenants, running) = Default::default();
             self.limit = Some(Box::new(Limit {
                 since: now,
+                may_hang: true,
                 turns,
                 timeout,
                 tenant: tenant.cloned(),
@@ -112,6 +117,7 @@ impl Overload {
             }));
         }
         let limit = self.limit.as_mut()?;
+        limit.may_hang |= successes == 0 || !was_queued;
         if was_queued {
             (limit.turns, limit.timeout) = (limit.turns.min(turns), timeout);
             limit.tenant.take_if(|only| Some(&*only) != tenant);
@@ -137,24 +143,27 @@ impl Overload {
     ) {
         self.newest_success = self.newest_success.max(Some(since));
         let Some(limit) = &mut self.limit else { return };
-        limit.groups.remove(&group());
+        limit.may_hang &= !limit.groups.remove(&group());
         if let Some(tenant) = tenant {
             limit.tenants.remove(tenant);
         }
-        limit.turns += match now.saturating_duration_since(since).div_duration_f64(limit.timeout) {
-            0.25..0.75 => 1.0 / limit.turns,
-            0.75..1.25 => 1.0 / limit.turns / SLOW_GROWTH,
+        let used = now.saturating_duration_since(since).div_duration_f64(limit.timeout);
+        limit.turns += if !(0.25..1.25).contains(&used) {
             // It was quick, or so slow that the gateway's error cannot have been a timeout.
-            _ => 1.0,
+            1.0
+        } else if used + used / limit.turns.floor() < NEAR_TIMEOUT {
+            1.0 / limit.turns
+        } else {
+            1.0 / limit.turns / SLOW_GROWTH
         };
         self.limit.take_if(|limit| limit.turns >= concurrency as f64);
     }
 }
 
 impl Limit {
-    /// One place is always left for records that have not timed out, or one hung key could stop all others.
+    /// One place is left for records that have not timed out, or one hung key could stop all others.
     fn places(&self) -> usize {
-        (self.turns as usize).max(self.running.len() + 1)
+        (self.turns as usize).max(self.running.len() + usize::from(self.may_hang))
     }
 
     fn has_timed_out(&self, group: u64, tenant: Option<&GroupKey>) -> bool {

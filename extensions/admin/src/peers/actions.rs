@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use procession_core::{GroupCondition, GroupKey, Handle};
+use procession_core::{GroupCondition, GroupKey, Handle, HealthProblem};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -321,6 +321,8 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
         }
     } else if selection.spans_members() && items(&members(call.handle).await).len() > 1 {
         doubt = Some("the subscription has other members".to_owned());
+    } else if selection.spans_members() && has_left(call.handle) {
+        doubt = Some("this member has left the subscription, which may have others".to_owned());
     }
     body["complete"] = json!(doubt.is_none());
     if let Some(doubt) = doubt {
@@ -347,4 +349,10 @@ async fn owners(handle: &Handle, key: GroupKey) -> Option<Vec<Owner>> {
 
 async fn members(handle: &Handle) -> Value {
     json!(handle.status().await.members)
+}
+
+/// Whether it is a sidecar that waits outside its subscription for its service.
+fn has_left(handle: &Handle) -> bool {
+    let problems = handle.health().problems;
+    problems.contains(&HealthProblem::Joining) && problems.contains(&HealthProblem::CircuitOpen)
 }

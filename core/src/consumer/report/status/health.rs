@@ -40,7 +40,7 @@ pub enum HealthProblem {
     ///
     /// Remedy: Move blocking code out of async handlers, or use `run_blocking`.
     NotPolled,
-    /// It has not been started, or has not received its first assignment.
+    /// It has not been started, or has no assignment yet. With HTTP push, it may be waiting for its endpoint.
     ///
     /// Remedy: If it lasts, look for the warnings `MemberWaits` and `StartWaits`.
     Joining,
@@ -110,7 +110,7 @@ pub enum HealthProblem {
         /// What holds them, which may include a key. The wording is not stable.
         cause: String,
     },
-    /// Every new record has failed for 30 s: at least ten, or three that were as far apart. A success ends it. The consumer
+    /// Every new record has failed for 30 s: at least ten, or three if more have failed or been parked since. A success ends it. The consumer
     /// stays ready.
     ///
     /// Remedy: Read the errors in the log. If a deploy rejects every record, pause the consumer, fix it, and redrive.

@@ -21,6 +21,9 @@ const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 const TENANT_WAIT_PER_GROUP: Duration = Duration::from_secs(60);
 /// How often a last attempt is repeated while turns fail at random. If half of them do, that makes 2^-32.
 const REPEATS_MAX: u32 = 32;
+/// Behind a gateway, a record that crashes the dependency makes the others fail like itself. So among several calls
+/// without an answer, a record must have failed this often right after a success.
+const FRESH_FAILURES_MIN: u32 = 4;
 /// Tenants or records that were failing before the last success are reported as an outage only after this long.
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// An outage without any failure for this long is no longer reported.
@@ -36,6 +39,9 @@ pub(super) struct Evidence {
     failures: u64,
     /// The number of that failure.
     last_unavailable: u64,
+    /// The same, or of the last of `min_groups` failures in a row.
+    last_outage: u64,
+    failures_in_a_row: usize,
     all: History,
     /// Those that have failed, each with the time of its last failure.
     tenants: HashMap<GroupKey, (History, Instant)>,
@@ -56,6 +62,9 @@ struct Failing {
     blamed: Option<(Instant, u32)>,
     /// The streak in which it failed although it had started right after a success.
     failed_in: Option<u64>,
+    /// How often it has.
+    fresh_failures: u32,
+    was_unanswered_with_others: bool,
     /// The number of that failure.
     last_unanswered: u64,
     /// When its last attempt failed for the first time.
@@ -106,6 +115,8 @@ impl Evidence {
             awaits_records: !options.until_end,
             failures: 0,
             last_unavailable: 0,
+            last_outage: 0,
+            failures_in_a_row: 0,
             all: History::default(),
             tenants: HashMap::new(),
             records: IdMap::default(),
@@ -136,7 +147,8 @@ impl Evidence {
     ) {
         let record = if self.records.is_empty() { None } else { self.records.remove(&group()) };
         // A failure that an outage has followed was not random.
-        let failed_in = record.and_then(|it| it.failed_in).filter(|it| *it > self.last_unavailable);
+        let failed_in = record.and_then(|it| it.failed_in).filter(|it| *it > self.last_outage);
+        self.failures_in_a_row = 0;
         self.all.succeeded(stamp.failures, failed_in);
         if let Some((history, _)) = tenant.and_then(|name| self.tenants.get_mut(name)) {
             history.succeeded(stamp.failures, failed_in);
@@ -145,15 +157,15 @@ impl Evidence {
 
     pub(super) fn failed(&mut self, failed: Failed<'_>, now: Instant) -> Finding {
         self.prune(now);
-        self.failures += 1;
+        self.count(failed.failure);
         let Failed { group, stamp, failure, is_last, .. } = failed;
         let mut record =
             self.records.remove(&group).unwrap_or_else(|| Failing::new(failed, self.failures, now));
         let is_unanswered = failure.symptoms().is_unanswered;
-        let breaks_again = is_unanswered && self.breaks_again(&mut record, group);
-        if failure.is_unavailable() {
-            self.last_unavailable = self.failures;
-        }
+        let was_refused = is_unanswered
+            && std::mem::replace(&mut record.last_unanswered, self.failures)
+                < self.last_unavailable;
+        let breaks_again = is_unanswered && self.breaks_again(&record, group, was_refused);
         let is_blamed = breaks_again || record.own.has_success && !failure.is_unavailable();
         if is_blamed {
             record.blamed.get_or_insert((now, 0)).1 += 1;
@@ -163,24 +175,33 @@ impl Evidence {
         self.add_to_histories(failed, adds_doubt, now);
         if stamp.follows_success && !failure.is_unavailable() {
             record.failed_in = Some(self.all.streak().map_or(self.failures, |it| it.first));
+            record.fresh_failures += 1;
         }
         if is_last {
             record.waits_since.get_or_insert(now);
         }
-        let finding = if !is_blamed && self.is_in_doubt(&record, now) {
-            Finding::InDoubt
-        } else if self.fails_at_random(failed.tenant)
-            && record.repeats < REPEATS_MAX
-            && record.waited(now) < WAIT_MAX
-        {
-            record.repeats += u32::from(is_last);
-            Finding::Random
-        } else {
-            // A turn that starts after another has failed may only have met the start of an outage.
-            let blamed =
-                record.blamed.filter(|_| breaks_again || is_blamed && stamp.follows_success);
-            blamed.map_or(Finding::Ordinary, |(since, times)| Finding::Blamed { since, times })
-        };
+        record.was_unanswered_with_others |= is_unanswered
+            && self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::Several);
+        let may_be_affected = is_last
+            && record.was_unanswered_with_others
+            && record.fresh_failures < FRESH_FAILURES_MIN
+            && (self.awaits_records || !stamp.follows_success)
+            && record.waited(now) < WAIT_MAX.min(self.give_up_after);
+        let finding =
+            if may_be_affected && !was_refused || !is_blamed && self.is_in_doubt(&record, now) {
+                Finding::InDoubt
+            } else if self.fails_at_random(failed.tenant)
+                && record.repeats < REPEATS_MAX
+                && record.waited(now) < WAIT_MAX
+            {
+                record.repeats += u32::from(is_last);
+                Finding::Random
+            } else {
+                // A turn that starts after another has failed may only have met the start of an outage.
+                let blamed =
+                    record.blamed.filter(|_| breaks_again || is_blamed && stamp.follows_success);
+                blamed.map_or(Finding::Ordinary, |(since, times)| Finding::Blamed { since, times })
+            };
         record.own.failed(self.failures);
         record.all.failed(self.failures);
         record.failed_at = now;
@@ -216,17 +237,26 @@ impl Evidence {
         self.records.retain(|_, record| record.partition != partition);
     }
 
+    const fn count(&mut self, failure: &Failure) {
+        (self.failures, self.failures_in_a_row) = (self.failures + 1, self.failures_in_a_row + 1);
+        if failure.is_unavailable() {
+            self.last_unavailable = self.failures;
+        }
+        if failure.is_unavailable() || self.failures_in_a_row >= self.min_groups {
+            self.last_outage = self.failures;
+        }
+    }
+
     /// Whether a call without an answer shows that its record crashes the dependency, although nothing has succeeded.
-    fn breaks_again(&self, record: &mut Failing, group: u64) -> bool {
-        let was_down =
-            std::mem::replace(&mut record.last_unanswered, self.failures) < self.last_unavailable;
+    /// `was_refused`: the dependency has been unavailable since the record's previous such call.
+    fn breaks_again(&self, record: &Failing, group: u64, was_refused: bool) -> bool {
         let is_only =
             self.all.streak().is_some_and(|it| it.unanswered_groups == Distinct::One(group));
         match record.blamed {
-            None => was_down && is_only,
-            Some((_, 1)) => was_down,
+            None => was_refused && is_only,
+            Some((_, 1)) => was_refused,
             // The backoff can be longer than a restart, so that no call is refused.
-            Some(_) => was_down || is_only,
+            Some(_) => was_refused || is_only,
         }
     }
 
@@ -316,6 +346,8 @@ impl Failing {
             all: comparison,
             blamed: None,
             failed_in: None,
+            fresh_failures: 0,
+            was_unanswered_with_others: false,
             last_unanswered: number,
             waits_since: None,
             repeats: 0,

@@ -48,6 +48,8 @@ impl State {
         self.assignment.forget_assignment();
         // Other members may finish the records that would close it.
         self.close_circuit(now, effects);
+        // That is no recovery to log.
+        effects.circuits_closed.clear();
         self.seat.take()
     }
 

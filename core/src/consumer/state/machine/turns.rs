@@ -124,6 +124,7 @@ impl State {
                     self.retries.turn_taken(&turn);
                     self.failed_groups.turn_taken(&turn);
                     self.waits.turn_taken(&turn);
+                    self.no_success.diverted(now);
                     self.divert(turn, now, effects);
                 }
                 Next::Idle { .. } if self.check_lag(now, effects) => {}

@@ -83,6 +83,9 @@ fn summary(view: &Value) -> String {
         if is_exact { "" } else { "at least " },
         groups.join(", ")
     )];
+    if let Some(turns) = view["usage"]["turns_max"].as_u64() {
+        lines.push(format!("concurrency: {turns}"));
+    }
     for (label, field) in [("warning", "warning"), ("circuit breaker", "circuit_error")] {
         if view[field].is_string() {
             lines.push(format!("{label}: {}", text(&view[field])));

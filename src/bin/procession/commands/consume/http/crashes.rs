@@ -9,6 +9,8 @@ use procession::{Offset, PartitionId};
 const CRASHES_MIN: u32 = 2;
 /// A broken connection was a crash if a new one is refused within this time.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
+/// A gateway that has answered only 502 for this long has lost its service.
+const GATEWAY_DOWN_AFTER: Duration = Duration::from_millis(500);
 /// How long a suspect that hangs keeps the next one waiting.
 const ALONE_MAX: Duration = Duration::from_secs(64);
 /// Twice the longest time that Kubernetes waits before it restarts a container.
@@ -23,6 +25,8 @@ pub(super) struct Crashes {
     /// For each record, the crashes during its requests and the time of the last.
     counts: BTreeMap<Place, (u32, Instant)>,
     running: Option<(Place, Instant)>,
+    /// The first 502 since the service has last answered.
+    bad_gateway_since: Option<Instant>,
 }
 
 impl Crashes {
@@ -31,7 +35,24 @@ impl Crashes {
         self.broken.insert(record, (now, key));
     }
 
-    /// The service accepts no connection. Returns the suspects that it was handling, with their keys and crashes.
+    /// A gateway answers 502 both for a broken connection and for a refused one. Returns true for the latter.
+    pub(super) fn bad_gateway(
+        &mut self,
+        record: Place,
+        key: String,
+        started: Instant,
+        now: Instant,
+    ) -> bool {
+        let since = *self.bad_gateway_since.get_or_insert(now);
+        if started <= since {
+            self.broke(record, key, now);
+        }
+        since + GATEWAY_DOWN_AFTER <= started
+            && (self.broken.len() > 1 || !self.broken.contains_key(&record))
+    }
+
+    /// The service accepts no connection. Returns the records that it was handling and that were suspects already, with
+    /// their keys and crashes.
     pub(super) fn refused(&mut self, now: Instant) -> Vec<(Place, String, u32)> {
         self.counts.retain(|_, (_, at)| now < *at + FORGET_AFTER);
         let mut suspects = Vec::new();
@@ -39,7 +60,7 @@ impl Crashes {
             if now < at + REFUSED_WITHIN {
                 let crashes = self.counts.get(&record).map_or(1, |(before, _)| before + 1);
                 self.counts.insert(record, (crashes, now));
-                suspects.extend((crashes >= CRASHES_MIN).then_some((record, key, crashes)));
+                suspects.extend((crashes > CRASHES_MIN).then_some((record, key, crashes)));
             }
         }
         suspects
@@ -67,6 +88,9 @@ impl Crashes {
         if is_answered {
             self.counts.remove(&record);
             self.broken.remove(&record);
+            if self.bad_gateway_since.take().is_some() {
+                self.broken.clear();
+            }
         }
     }
 }

@@ -107,7 +107,19 @@ impl Endpoint {
         unanswered.dismiss();
         let status = if let Ok(Ok(answer)) = &answer { Some(answer.status) } else { None };
         self.statuses.count(status);
-        self.service.crashes().ended(record, status.is_some());
+        self.service
+            .crashes()
+            .ended(record, status.is_some_and(|it| it != StatusCode::BAD_GATEWAY));
+        if status == Some(StatusCode::BAD_GATEWAY)
+            && self.service.crashes().bad_gateway(
+                record,
+                names::of_group(turn.group()),
+                started,
+                Instant::now(),
+            )
+        {
+            self.service.report_suspects();
+        }
         match answer {
             Ok(Ok(answer)) => self.judge(&answer, &turn, started),
             Ok(Err(error)) => Err(self.failure_of(&*error, &turn)),

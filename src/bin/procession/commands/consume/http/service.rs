@@ -91,7 +91,8 @@ impl Service {
         consumer.set_stays_out(false);
     }
 
-    fn report_suspects(&self) {
+    /// Call it while the service is down.
+    pub(super) fn report_suspects(&self) {
         let suspects = self.crashes().refused(Instant::now());
         for ((id, offset), key, crashes) in suspects {
             note(&format!(
