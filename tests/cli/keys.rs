@@ -101,13 +101,14 @@ fn the_key_can_come_from_the_payload_and_a_tombstone_then_stops_the_consumer() {
 
     let tombstone = || folder.append("log", [Record::new("k", "").with_payload(None)]);
     tombstone();
+    folder.append("log", [keyless(r#"{"id":3}"#)]);
     folder.run(&consume).fails(&["offset 3", "`absent_key`", "procession skip"]);
     folder.ok("skip log --subscription s --partition 0 --offset 3 --execute");
-    folder.ok(&consume);
+    assert_eq!(folder.ok(&consume), "{\"id\":3}\n");
     tombstone();
     folder.write("c.toml", "ordering_payload = '/id'\nabsent_key = 'fail'");
     folder.ok(&consume);
-    assert_eq!(folder.fields("dead list --log parked", "offset"), json!([4]));
+    assert_eq!(folder.fields("dead list --log parked", "offset"), json!([5]));
 }
 
 #[test]

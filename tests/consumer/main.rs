@@ -25,6 +25,7 @@ mod hangs;
 mod incidents;
 mod independence;
 mod isolation;
+mod keyless;
 mod large_records;
 mod observed;
 mod ordering_keys;

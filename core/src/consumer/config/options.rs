@@ -99,6 +99,8 @@ pub(crate) struct Options {
     /// Set at the build, under `exactly_once`.
     pub(crate) transactions: Option<Arc<dyn TransactionalStore>>,
     pub(crate) has_inbox: bool,
+    /// [`AbsentKey::Reject`] also applies to a record without an ordering key.
+    pub(crate) rejects_unkeyed: bool,
     pub(crate) forget: Option<Forget>,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
@@ -169,6 +171,7 @@ impl Default for Options {
             history: None,
             controls: None,
             has_inbox: false,
+            rejects_unkeyed: false,
             forget: None,
             guest_of: Vec::new(),
             fences: Vec::new(),

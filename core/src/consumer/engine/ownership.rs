@@ -55,7 +55,7 @@ impl Engine {
     /// Admits records whose barriers are known.
     pub(crate) fn admit_now(&self, claim: Claim, mut chunk: Chunk) {
         let added = self.config.rekey(&mut chunk.records);
-        self.reject_absent_key(claim, &mut chunk);
+        let is_cut = self.reject_absent_key(claim, &mut chunk);
         let warnings = lock(&self.key_sampler).sample(&chunk);
         warnings.iter().flatten().for_each(|warning| self.warn(warning));
         let now = self.runtime.now();
@@ -63,6 +63,10 @@ impl Engine {
         self.update(|state, effects| {
             effects.credits.extend(state.assignment().add_rekeyed_bytes(claim, added));
             state.admit(claim, chunk, now, effects);
+            if is_cut {
+                // A draining partition admits nothing. The next chunk would move the progress past the dropped records.
+                state.start_drain(&[claim.partition], now, effects);
+            }
         });
     }
 
@@ -79,7 +83,8 @@ impl Engine {
     }
 
     /// Under [`AbsentKey::Reject`], stops at the first unfinished record without a key and drops the rest of the chunk.
-    fn reject_absent_key(&self, claim: Claim, chunk: &mut Chunk) {
+    /// Returns whether it did.
+    fn reject_absent_key(&self, claim: Claim, chunk: &mut Chunk) -> bool {
         let is_rejected = |stored: &Stored| {
             stored.key().is_none()
                 && !self.config.is_filtered(stored)
@@ -94,7 +99,9 @@ impl Engine {
             let hint =
                 "the record has no key; set `absent_key` to accept such records, or skip this one";
             self.fail(error.at_offset(chunk.next).with_hint(hint));
+            return true;
         }
+        false
     }
 
     /// Starts to drain these partitions; see [`Inlet::revoking`](crate::Inlet::revoking).

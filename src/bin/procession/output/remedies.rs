@@ -82,6 +82,10 @@ pub(crate) const REMEDIES: &[(&str, &str)] = &[
     (", or `matching`", ", or list the topics instead of --pattern"),
     ("within `connect_within`", "in time"),
     // File logs and PostgreSQL.
+    (
+        "set `absent_key` to accept such records, or skip this one",
+        "drop it with `procession skip`, set `order = \"partition\"`, or set `absent_key` to run it out of order",
+    ),
     ("open with `skip_corruption(true)`", "run `procession consume` with --skip-corruption"),
     ("`subscriptions()`", "`procession status`"),
     (", or call `remove_subscription_by_force`", ""),

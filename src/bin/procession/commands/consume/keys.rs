@@ -3,9 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use procession::{
-    AbsentKey, Class, ConsumerBuilder, Control, Error, GroupKey, Handle, Order, Policy,
-};
+use procession::{AbsentKey, ConsumerBuilder, Control, Error, GroupKey, Handle, Order};
 
 use super::config::{AbsentKeyName, Config, OrderName, tenant_of};
 use crate::output::{names, note};
@@ -33,7 +31,6 @@ pub(super) fn check(config: &Config) -> Result<(), &'static str> {
     }
 }
 
-/// Call it after the policies are set.
 pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
     if let Some(header) = &config.ordering_header {
         builder = builder.ordering_header(header);
@@ -49,8 +46,7 @@ pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBu
         });
     }
     builder = match absent_key(config) {
-        // No handler of the CLI fails with this class, so it is always a record without an ordering key.
-        AbsentKeyName::Stop => builder.on_exhausted_of(Class::Corrupt, Policy::Stop),
+        AbsentKeyName::Stop => builder.reject_unkeyed(),
         AbsentKeyName::Fail => builder,
         AbsentKeyName::Serial => builder.absent_key(AbsentKey::Serial),
         AbsentKeyName::Spread => builder.absent_key(AbsentKey::Spread),
@@ -104,15 +100,9 @@ pub(super) async fn copy_pauses(handle: &Handle, config: &Config) -> Result<(), 
     Ok(())
 }
 
-/// What avoids the stop that `error` reports.
-pub(super) fn remedy_for_stop(error: &str, config: &Config) -> &'static str {
-    if absent_key(config) == AbsentKeyName::Stop && error.contains(procession::UNKEYED_GROUP) {
-        "drop the record with `procession skip`, or set `absent_key` to continue without its order"
-    } else if config.order == OrderName::Partition {
-        "set `on_exhausted`"
-    } else {
-        "pass --park"
-    }
+/// What avoids a stop at a failed record.
+pub(super) fn remedy_for_stop(config: &Config) -> &'static str {
+    if config.order == OrderName::Partition { "set `on_exhausted`" } else { "pass --park" }
 }
 
 pub(super) fn has_seen_tenant(tenant: &GroupKey) -> bool {

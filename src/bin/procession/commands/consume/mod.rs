@@ -140,7 +140,7 @@ async fn consume(
         (Err(e), None) => {
             let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
             let message = respell::keys_in(&e.to_string());
-            let remedy = keys::remedy_for_stop(&message, config);
+            let remedy = keys::remedy_for_stop(config);
             Err((message.replace("set `on_exhausted`", remedy) + &cause).into())
         }
         (Ok(summary), None) => report(&summary, interrupted, config),
