@@ -8,8 +8,8 @@ mod support;
 mod common;
 mod logs;
 
-#[cfg(feature = "json")]
 mod blame;
+#[cfg(feature = "json")]
 mod codec;
 mod control;
 mod cost;

@@ -206,7 +206,7 @@ async fn next_delivery(engine: &Arc<Engine>) -> Delivery {
         }
         next.pop().map_or(Poll::Pending, Poll::Ready)
     });
-    Delivery::new(turn.await, Arc::clone(engine))
+    Delivery::new(turn.await, Arc::clone(engine), 0)
 }
 
 /// Goal: a verdict from another thread makes room and frees its group, and the stream hears of it.
@@ -281,7 +281,7 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
             // The group's next, unless the drain came first.
             if let Some(turn) = next.pop() {
                 assert_eq!(turn.offset().get(), 1);
-                Delivery::new(turn, Arc::clone(&engine)).ack().unwrap();
+                Delivery::new(turn, Arc::clone(&engine), 0).ack().unwrap();
             }
         })
     };
