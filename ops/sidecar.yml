@@ -103,6 +103,7 @@ spec:
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus:9090
+        # If several namespaces run this subscription, select one with the label `namespace`.
         query: procession:replicas:wanted{messaging_consumer_group_name="billing"}
         threshold: "1"
         # Without data, keep the current number.
