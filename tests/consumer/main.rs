@@ -17,6 +17,7 @@ mod crash_guard;
 mod delay;
 mod edges;
 mod endings;
+mod eviction;
 mod failures;
 mod fairness;
 mod file_resize;

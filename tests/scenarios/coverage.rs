@@ -6,6 +6,9 @@ use crate::driver::Outcome;
 use crate::history::{Event, Reply};
 use crate::scenario::{Feature, OnFailure, Scenario};
 
+/// The oracle stops at a command whose outcome is unknown.
+pub(crate) const UNJUDGED: &str = "not judged to the end";
+
 /// Each feature's name, and whether it had an effect in this run.
 pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static str, bool> {
     macro_rules! saw {
@@ -57,6 +60,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("seek", saw!(Event::Returned(Reply::Moved { .. }))),
         ("resize", saw!(Event::Returned(Reply::Resized))),
         ("retention", saw!(Event::Returned(Reply::Trimmed))),
+        (UNJUDGED, saw!(Event::Returned(Reply::Unknown))),
         ("refused command", saw!(Event::Returned(Reply::Refused(why)) if !why.is_empty())),
         ("refused combination", saw!(Event::Stopped(_, Err((procession::ErrorKind::Config, _))))),
     ];

@@ -16,6 +16,7 @@ mod oracle;
 mod outputs;
 mod scenario;
 mod shrink;
+mod stored;
 mod stuck;
 #[path = "../support/mod.rs"]
 mod support;
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 
+use self::coverage::UNJUDGED;
 use self::driver::{Outcome, run};
 use self::scenario::Scenario;
 
@@ -36,7 +38,7 @@ fn every_receipt_and_command_is_honoured() {
     // Another hundred seeds may miss a rare feature.
     let is_sample = seeds == fixed || seeds.end - seeds.start >= 1000;
     for (feature, runs) in check(seeds, |seed| Scenario::draw(seed, false).with_options()) {
-        assert!(runs > 0 || !is_sample, "no run exercised: {feature}");
+        assert!(runs > 0 || !is_sample || feature == UNJUDGED, "no run exercised: {feature}");
     }
 }
 
@@ -77,38 +79,10 @@ fn outputs_are_complete_ordered_and_under_exactly_once_unique() {
 }
 
 #[test]
-fn seeds_that_found_rare_faults_pass() {
-    // Redrives after a resize, abandoned replays, and a claim that commits nothing.
-    for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
-        check(seed..seed + 1, |seed| Scenario::draw(seed, false));
+fn scenarios_that_found_rare_faults_pass() {
+    for stored::Stored { found, case } in stored::read(include_str!("regressions.jsonl")) {
+        assert_eq!(run(&case).fault, None, "{found}: {case}");
     }
-    // Retention between the drain of a live seek and its commit, and a replay that starts twice. A drain before a
-    // failed record is parked, and retention that passes a read of the claim before a seek.
-    for seed in [219, 244, 96, 3150, 3645] {
-        check(seed..seed + 1, |seed| {
-            Scenario::draw(seed, false).with_options().with_live_commands()
-        });
-    }
-    // Transactions that fail at the very end, and a skip of a record that was parked just before a crash.
-    for seed in [3065, 3582, 3915, 4025] {
-        check(seed..seed + 1, |seed| Scenario::draw(seed, false).with_options().with_outputs());
-    }
-    // Retention follows a commit that is ahead of the reader.
-    check(1445..1446, |seed| Scenario::draw(seed, false).with_options().with_outputs());
-    check(1693..1694, |seed| Scenario::draw(seed, false).with_options().with_live_commands());
-    // A retry succeeds after `park_when_full` has chosen its key.
-    check(2383..2384, |seed| Scenario::draw(seed, false).with_options().with_outputs());
-    // A transaction fails during a handoff, while a turn runs.
-    check(2008..2009, |seed| Scenario::draw(seed, false).with_options().with_outputs());
-    // An outage of a tenant that has only a redrive.
-    check(2808..2809, |seed| Scenario::draw(seed, false).with_options());
-    // A discard, and a crash before the next claim has replaced overflowed progress.
-    check(4126..4127, |seed| Scenario::draw(seed, false).with_options().with_stored_controls());
-    // A seek abandons a replay of parked records, whose keys a resize has moved.
-    check(1837..1838, |seed| Scenario::draw(seed, false).with_options().with_delay());
-    check(3284..3285, |seed| {
-        Scenario::draw(seed, false).with_options().with_delay().with_live_commands()
-    });
 }
 
 #[cfg(feature = "kafka")]
@@ -197,7 +171,14 @@ fn check(seeds: Range<u64>, draw: fn(u64) -> Scenario) -> BTreeMap<&'static str,
     let (coverage, failed) = totals.into_inner().expect("not poisoned");
     println!("seeds={seeds:?} failed={} {coverage:?}", failed.values().flatten().count());
     assert!(failed.is_empty(), "failing seeds: {failed:?}; repeat one with PROCESSION_SEED");
+    assert_rare(UNJUDGED, coverage[UNJUDGED], 3, &seeds);
     coverage
+}
+
+/// Runs that check less than the others must stay within `percent`. Small samples vary, so they get two more.
+fn assert_rare(what: &str, runs: u64, percent: u64, seeds: &Range<u64>) {
+    let all = seeds.end - seeds.start;
+    assert!(runs <= all * percent / 100 + 2, "{what}: {runs} of {all} runs, over {percent} %");
 }
 
 fn for_each_seed(seeds: Range<u64>, run: impl Fn(u64) + Sync) {
@@ -215,6 +196,7 @@ fn report(scenario: Scenario, outcome: Outcome, with_history: bool) {
     let seed = scenario.seed;
     let (scenario, Outcome { events, fault, .. }) = shrink::shrink(scenario, outcome);
     println!("seed {seed} shrinks to {scenario}\n  {fault:?}");
+    println!("for regressions.jsonl: {}", stored::line("", &scenario));
     for (index, event) in events.iter().enumerate().filter(|_| with_history) {
         println!("{index:5} {event:?}");
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use fastrand::Rng;
+use serde::{Deserialize, Serialize};
 
 /// Identifies a record. The records of a key are sent in ascending order.
 pub(crate) type Id = u16;
@@ -22,7 +23,7 @@ pub(crate) const fn tenant_of(key: Key) -> &'static str {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Scenario {
     pub(crate) seed: u64,
     pub(crate) partitions: u32,
@@ -31,7 +32,7 @@ pub(crate) struct Scenario {
     pub(crate) steps: Vec<Step>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum OnFailure {
     Stop,
     Skip,
@@ -41,7 +42,7 @@ pub(crate) enum OnFailure {
     Park,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) enum Feature {
     /// The ordering key is a header, and two ordering keys share each record key.
     Extractor,
@@ -80,7 +81,7 @@ pub(crate) enum Feature {
     ExactlyOnce,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum Step {
     /// Does not wait for the receipt.
     Send(Id, Key, Handling),
@@ -106,7 +107,7 @@ pub(crate) enum Step {
 }
 
 /// What the handler does with a record. It succeeds once the payload is superseded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum Handling {
     Works,
     TakesMs(u64),
@@ -117,7 +118,7 @@ pub(crate) enum Handling {
 }
 
 /// An operator's command. `None` selects all keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum Command {
     Discard(Option<Key>),
     Redrive(Option<Key>),

@@ -73,6 +73,15 @@ extended_executor! {
     fn skip_backlog(self: &mut Self, claim: Claim, earliest: Offset, to: Offset) -> Option<(Offset, Offset)>;
     fn awaits_backlog(self: &Self) -> bool;
 
+    // Evicting the payloads of waiting groups, and reloading them.
+    fn take_horizon_questions(self: &mut Self) -> Vec<Claim>;
+    fn set_horizon(self: &mut Self, claim: Claim, from: Option<Offset>, now: Instant);
+    fn is_evicting(self: &Self, claim: Claim) -> bool;
+    fn reloads_max(self: &Self) -> usize;
+    fn is_retry_load(self: &Self, claim: Claim, offset: Offset) -> bool;
+    fn reload_size(self: &Self, claim: Claim, offset: Offset) -> Option<Budget>;
+    fn has_blocked_reloads(self: &Self, claim: Claim, now: Instant) -> bool;
+
     // The limits and pauses of tenants.
     fn set_concurrency(self: &mut Self, turns: usize);
     fn cap_tenant(self: &mut Self, cap: Option<(GroupKey, usize)>);

@@ -115,6 +115,14 @@ impl Turn {
         }
     }
 
+    /// Keeps only the key and the position of the head, for a turn that will not run. It then shares no buffer.
+    #[must_use]
+    pub(crate) fn without_payloads(self) -> Self {
+        let record =
+            Record::from_parts(self.group().map(GroupKey::detached), None, Headers::EMPTY, None);
+        Self { records: Stored { record, ..*self.record() }.into(), ..self }
+    }
+
     /// Keeps only the first `count` records, at least one. The others run again after the turn ends.
     #[must_use]
     pub(crate) fn into_first(mut self, count: usize) -> Self {

@@ -43,6 +43,13 @@ impl Budget {
         }
     }
 
+    /// Subtracts from a total that must include `other`.
+    #[inline]
+    pub(crate) const fn minus_exact(self, other: Self) -> Self {
+        debug_assert!(self.records >= other.records && self.bytes >= other.bytes);
+        self.minus(other)
+    }
+
     /// Combines the records of both, and their bytes.
     #[inline]
     pub(crate) fn each(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {

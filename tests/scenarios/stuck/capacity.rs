@@ -2,22 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::case::{Case, Condition, Key, OnFailure, Setting};
+use super::case::{Case, Condition, DEFAULT_BUDGET, Key, OnFailure, Setting};
+use super::limits::LIMITS;
 
 /// The documented numbers are approximate, so this part of each must work.
 const MARGIN: f64 = 0.85;
-const KEYS_PER_BUDGET_RECORD: f64 = 0.75;
-const LOAN_MARGIN: f64 = 0.9;
-const KEYS_PER_TENANT: usize = 2;
 /// Up to this many of a tenant's stuck keys in a partition may be isolated one by one, unless it is paused or down.
 const TENANT_KEYS_MIN: usize = 16;
-/// What fits into Kafka's commit metadata, for each partition.
-const KAFKA_KEYS: f64 = 110.0;
-const KAFKA_TENANTS: f64 = 30.0;
-const KAFKA_TENANT_KEYS: f64 = 45.0;
-const KAFKA_GAPS: f64 = 1_000.0;
-/// The gaps that all isolated tenants have together, in equal parts.
-const KAFKA_TENANT_GAPS: f64 = 700.0;
 
 /// The records of keys that are stuck or may be given up, by partition and key.
 #[derive(Default)]
@@ -37,13 +28,17 @@ impl Backlog {
         has_tenants: bool,
     ) -> bool {
         let parts = self.parts(case, (keys, given_up), has_tenants);
-        let cursors: usize = parts.iter().map(Part::cursors).sum();
+        let room = MARGIN * case.budget as f64 / DEFAULT_BUDGET as f64;
+        let hung = self.0.iter().filter(|((_, key), _)| keys[*key].condition == Condition::Hung);
+        let hung_records: u32 = hung.map(|(_, records)| case.batch.min(*records)).sum();
+        let hung_mib = f64::from(hung_records) * case.record_bytes as f64 / f64::from(1 << 20);
         let is_limited = case.has(Setting::KafkaLimit) && !case.has(Setting::Overflow);
         let fills_metadata = |partition| {
             fills_metadata(&parts.iter().filter(|it| it.partition == partition).collect::<Vec<_>>())
         };
-        cursors as f64 > case.budget as f64 * KEYS_PER_BUDGET_RECORD * MARGIN
-            || lacks_loans(&parts, case.budget)
+        parts.iter().map(Part::used).sum::<f64>() > room
+            || exceeds_equal_part(&parts, LIMITS.passed_keys.per_member * room)
+            || hung_mib > LIMITS.hung_mib * MARGIN
             || is_limited
                 && parts
                     .iter()
@@ -112,51 +107,56 @@ impl Part {
         !self.has_healthy && (self.keys >= TENANT_KEYS_MIN || self.is_paused || self.is_down)
     }
 
-    /// What it takes of the keys that the budget can isolate.
-    fn cursors(&self) -> usize {
+    /// The fraction of the member's limits that it takes.
+    fn used(&self) -> f64 {
+        let keys = |keys: usize| keys as f64 / LIMITS.keys.per_member;
+        let tenant = 1.0 / LIMITS.tenants.per_member;
         if !self.is_tenant {
-            self.keys
+            keys(self.keys)
         } else if self.has_healthy {
-            KEYS_PER_TENANT + self.keys
+            tenant + keys(self.keys)
         } else if self.is_paused || self.is_down {
-            KEYS_PER_TENANT
+            tenant
         } else {
-            self.keys.clamp(KEYS_PER_TENANT, TENANT_KEYS_MIN)
+            keys(self.keys.min(TENANT_KEYS_MIN)).max(tenant)
         }
     }
 }
 
-/// Whether some tenant has more stuck keys than its part of the loans. All that are not paused ask for one.
-fn lacks_loans(parts: &[Part], budget: u64) -> bool {
-    let borrowers = || parts.iter().filter(|it| it.is_tenant && !it.is_paused);
-    let (budget, cursors) = (budget as f64, parts.len() as f64);
-    let lendable = (budget * 13.0 / 16.0 - cursors.max(budget / 8.0)) * LOAN_MARGIN;
-    borrowers().filter(|it| it.has_healthy).any(|own| {
-        // A tenant asks for twice what it holds, and keeps up to twice that. Those that are down get only what the others leave.
+/// Whether some tenant has more stuck keys than its part of `limit`. Tenants that are not paused get equal parts, or
+/// less if that holds their stuck records. Those that are down get only what the others leave.
+fn exceeds_equal_part(parts: &[Part], limit: f64) -> bool {
+    let sharing = || parts.iter().filter(|it| it.is_tenant && !it.is_paused);
+    sharing().filter(|it| it.has_healthy).any(|own| {
         let taken = |other: &Part| match own.is_down && !other.is_down {
-            true => 4 * other.records,
-            false => (2 * other.records).min(own.keys + 1),
+            true => other.records + 1,
+            false => other.records.min(own.keys) + 1,
         };
-        borrowers().map(taken).sum::<usize>() as f64 > lendable
+        sharing().map(taken).sum::<usize>() as f64 > limit
     })
 }
 
 fn fills_metadata(parts: &[&Part]) -> bool {
     let used = |it: &&Part| {
-        let tenant = if it.is_tenant { 1.0 / KAFKA_TENANTS } else { 0.0 };
-        let keys_max = if it.is_tenant && it.has_healthy { KAFKA_TENANT_KEYS } else { KAFKA_KEYS };
-        let keys = it.long_keys as f64 / keys_max + (it.keys - it.long_keys) as f64 / KAFKA_GAPS;
+        let tenant = if it.is_tenant { 1.0 / LIMITS.tenants.on_kafka } else { 0.0 };
+        let keys_max = if it.is_tenant && it.has_healthy {
+            LIMITS.passed_keys.on_kafka
+        } else {
+            LIMITS.keys.on_kafka
+        };
+        let keys = it.long_keys as f64 / keys_max
+            + (it.keys - it.long_keys) as f64 / LIMITS.single_keys.on_kafka;
         if it.is_covered() { tenant } else { tenant + keys }
     };
     let fills_part = |it: &&Part| {
         it.is_tenant
             && it.has_healthy
-            && (it.keys * parts.len()) as f64 > KAFKA_TENANT_GAPS * MARGIN
+            && (it.keys * parts.len()) as f64 > LIMITS.passed_single_keys.on_kafka * MARGIN
     };
     // The consumer cannot know that a tenant has no healthy keys, so it gives the stuck ones cursors too.
     let covered = parts.iter().filter(|it| it.is_covered() && !it.is_paused);
-    let split = covered.map(|it| it.long_keys as f64).sum::<f64>().min(KAFKA_TENANT_KEYS);
-    parts.iter().map(used).sum::<f64>() + split / (2.0 * KAFKA_TENANT_KEYS) > MARGIN
+    let split = covered.map(|it| it.long_keys as f64).sum::<f64>().min(LIMITS.passed_keys.on_kafka);
+    parts.iter().map(used).sum::<f64>() + split / (2.0 * LIMITS.passed_keys.on_kafka) > MARGIN
         || parts.iter().any(fills_part)
 }
 

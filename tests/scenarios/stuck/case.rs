@@ -4,16 +4,24 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+pub(super) const DEFAULT_BUDGET: u64 = 100_000;
+pub(super) const BUDGET_BYTES: u64 = 64 << 20;
 pub(super) const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 pub(super) const SHARED_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const TENANT_WAIT: Duration = Duration::from_secs(8);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Case {
     pub(super) seed: u64,
     pub(super) partitions: u32,
     /// In records.
     pub(super) budget: u64,
+    /// The size of each payload, at least 8.
+    pub(super) record_bytes: usize,
+    /// The most records in a turn.
+    pub(super) batch: u32,
     pub(super) concurrency: usize,
     pub(super) tenant_concurrency: Option<usize>,
     pub(super) policy: OnFailure,
@@ -24,14 +32,14 @@ pub(super) struct Case {
     pub(super) steps: Vec<Step>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum OnFailure {
     Stop,
     Block,
     Park,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(super) enum Setting {
     Tenants,
     Breaker,
@@ -49,7 +57,7 @@ pub(super) enum Setting {
 }
 
 /// Keys that behave alike, divided evenly among some tenants.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct KeySet {
     pub(super) condition: Condition,
     pub(super) tenants: Range<usize>,
@@ -57,7 +65,7 @@ pub(super) struct KeySet {
 }
 
 /// How a key behaves until the end of the steps. After them, all keys are healthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Condition {
     Healthy,
     Hung,
@@ -78,7 +86,7 @@ pub(super) enum Condition {
     TenantPostponed,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Step {
     /// Sends this many records to each key of these sets.
     Send(Vec<(usize, u32)>, Layout),
@@ -95,7 +103,7 @@ pub(super) enum Step {
     Deploy(TenantFunction),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Layout {
     /// All records of one key, then those of the next.
     ByKey,
@@ -104,7 +112,7 @@ pub(super) enum Layout {
     Shuffled,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum TenantFunction {
     Original,
     Renamed,

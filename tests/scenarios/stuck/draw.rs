@@ -6,11 +6,13 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::case::{
-    Case, Condition, GIVE_UP_AFTER, KeySet, Layout, OnFailure, Setting, Step, TenantFunction,
+    Case, Condition, DEFAULT_BUDGET, GIVE_UP_AFTER, KeySet, Layout, OnFailure, Setting, Step,
+    TenantFunction,
 };
 use crate::scenario::pick;
 
-const DEFAULT_BUDGET: u64 = 100_000;
+/// A consumer reads past stuck records at a limited rate, so their total size must not explain a long wait.
+const BACKLOG_BYTES_MAX: usize = 4 << 30;
 const TENANTS_MAX: usize = 500;
 /// Around the breaker's 10 keys, the crash guard's 17 and 64 marks, Kafka's 110 to 140 cursors and 1,000 gaps, and the
 /// 240 and 256 workers.
@@ -121,6 +123,16 @@ pub(super) fn restarts(seed: u64) -> Case {
     author.finish()
 }
 
+/// Gives half of the cases records that fill the byte budget, and a third of them batches.
+pub(super) fn with_sizes(case: Case) -> Case {
+    let mut random = Rng::with_seed(case.seed ^ (72 << 32));
+    let batch = pick(&mut random, &[1, 1, 1, 1, 4, 64]);
+    let bytes = pick(&mut random, &[8, 8, 8, 1 << 10, 20 << 10, 200 << 10, 200 << 10, 1023 << 10]);
+    // The simulated disk has small segments.
+    let bytes_max = if case.has(Setting::FileLog) { 8 } else { BACKLOG_BYTES_MAX / case.records() };
+    Case { record_bytes: bytes.min(bytes_max), batch, ..case }
+}
+
 struct Author {
     random: Rng,
     case: Case,
@@ -151,6 +163,8 @@ impl Author {
             seed,
             partitions: pick(&mut random, &[1, 1, 2, 4]),
             budget: DEFAULT_BUDGET,
+            record_bytes: 8,
+            batch: 1,
             concurrency: pick(&mut random, &[256, 256, 256, 32]),
             tenant_concurrency: pick(&mut random, &[None, None, Some(20), Some(20), Some(2)]),
             policy,

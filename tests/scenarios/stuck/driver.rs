@@ -1,6 +1,7 @@
 //! Plays a case, then lets every key succeed and waits for all records.
 
 use std::collections::BTreeSet;
+use std::hash::Hasher;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,13 +15,17 @@ use procession::{
 use procession_sim::Machine;
 
 use super::capacity::Backlog;
-use super::case::{Case, Condition, Layout, OnFailure, Setting, Step, TenantFunction};
+use super::case::{
+    BUDGET_BYTES, Case, Condition, Layout, OnFailure, Setting, Step, TenantFunction,
+};
 use super::member::{Logs, Member};
 use super::waits::{Facts, Overdue};
 use super::world::World;
 use crate::history::Fault;
 use crate::support::Virtual;
 
+/// A step gave up waiting for healthy records that had an excuse.
+pub(super) const EXCUSED: &str = "excused to the end";
 const TICK: Duration = Duration::from_millis(250);
 /// How long a step waits for healthy records that have an excuse, and for those whose excuse does not pass.
 const SETTLE_MAX: Duration = Duration::from_secs(150);
@@ -35,6 +40,7 @@ pub(super) struct Outcome {
     /// The features that had an effect, and the excuses that were used.
     pub(super) fired: BTreeSet<String>,
     pub(super) longest_wait: Duration,
+    pub(super) digest: u64,
 }
 
 pub(super) fn run(case: &Case) -> Outcome {
@@ -62,7 +68,7 @@ pub(super) fn run(case: &Case) -> Outcome {
         (Some(first), Some(last)) if first.rule == last.rule => Some(last),
         (first, last) => first.or(last),
     };
-    Outcome { fault, fired, longest_wait: state.waits.longest() }
+    Outcome { fault, fired, longest_wait: state.waits.longest(), digest: state.digest.finish() }
 }
 
 struct Driver {
@@ -288,7 +294,7 @@ impl Driver {
             lasted = if state.waits.is_lasting() { lasted + TICK } else { Duration::ZERO };
             state.fired.insert("wait");
         }
-        self.world.state().fired.insert("excused to the end");
+        self.world.state().fired.insert(EXCUSED);
         Ok(())
     }
 
@@ -309,8 +315,12 @@ impl Driver {
             let error = result.expect_err("no shutdown was requested");
             return self.judge_end(Some(error), started_at).await;
         }
-        // By name, so that this also compiles against releases that lack a variant.
         let handle = member.handle.clone();
+        let held = handle.load().held;
+        if held.bytes > 2 * BUDGET_BYTES {
+            return Err(Fault::new("over twice the budget", format!("{held:?}")));
+        }
+        // By name, so that this also compiles against releases that lack a variant.
         let problems: Vec<_> =
             handle.health().problems.iter().map(|it| format!("{it:?}")).collect();
         let lists = |name: &str| problems.iter().any(|it| it.starts_with(name));

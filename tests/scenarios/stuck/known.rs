@@ -91,6 +91,54 @@ fn a_clean_restart_repeats_nothing_after_retention_behind_a_blocked_key() {
     });
 }
 
+#[test]
+fn stuck_keys_with_large_records_stop_no_others() {
+    for condition in [Failing, Postponed, Rejected, Paused] {
+        for settings in [&[UnlimitedRetries][..], &[UnlimitedRetries, Tenants]] {
+            for (keys, records, kib) in [(500, 1, 200), (200, 3, 200), (4_000, 1, 20)] {
+                let sets = vec![set(Healthy, 0..1, 500), set(condition, 0..1, keys)];
+                let mixed = Send(vec![(1, records), (0, 3)], Layout::Shuffled);
+                let steps = vec![mixed, Settle, Kill, send(0, 1), Settle];
+                let case = case(100_000, settings, sets, steps);
+                check(&Case { record_bytes: kib << 10, policy: OnFailure::Block, ..case });
+            }
+        }
+    }
+}
+
+#[test]
+fn a_hung_key_is_isolated_among_many_stuck_keys_with_large_records() {
+    for settings in [&[][..], &[Tenants]] {
+        let sets = vec![set(Healthy, 0..1, 10), set(Paused, 0..1, 10_000), set(Hung, 0..1, 1)];
+        let steps = vec![send(1, 1), send(2, 1_000), send(0, 1), Settle];
+        check(&Case { record_bytes: 200 << 10, ..case(100_000, settings, sets, steps) });
+    }
+}
+
+#[test]
+fn batches_do_not_lower_the_number_of_stuck_keys() {
+    for settings in [&[][..], &[Tenants]] {
+        let sets = vec![set(Healthy, 0..2, 40), set(Paused, 0..2, 800), set(Postponed, 0..2, 800)];
+        let steps = vec![send(1, 5), send(2, 5), send(0, 1), Settle];
+        check(&Case { batch: 4, ..case(4_000, settings, sets, steps) });
+    }
+}
+
+#[test]
+fn retries_that_time_out_leave_a_place_for_the_other_keys_of_their_tenants() {
+    let sets = vec![set(Healthy, 0..2, 200), set(Hung, 0..2, 11)];
+    let steps = vec![send(1, 545), WaitMs(1_000), send(0, 2), Settle];
+    let case = case(4_000, &[Tenants, Breaker, TurnTimeout], sets, steps);
+    let case = Case { partitions: 2, concurrency: 32, tenant_concurrency: Some(2), ..case };
+    let outcome = run(&Case {
+        seed: 162,
+        policy: OnFailure::Block,
+        turn: Duration::from_micros(200),
+        ..case
+    });
+    assert_eq!(outcome.fault, None);
+}
+
 /// Each of these cases must pass without an excuse. Returns the longest wait of a healthy record.
 fn check(case: &Case) -> Duration {
     let outcome = run(case);
@@ -104,6 +152,8 @@ fn case(budget: u64, settings: &[Setting], sets: Vec<KeySet>, steps: Vec<Step>) 
         seed: 0,
         partitions: 1,
         budget,
+        record_bytes: 8,
+        batch: 1,
         concurrency: 256,
         tenant_concurrency: None,
         policy: OnFailure::Park,

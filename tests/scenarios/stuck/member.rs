@@ -14,7 +14,8 @@ use procession_sim::Machine;
 use procession_testkit::hooked::{Call, Hooked};
 
 use super::case::{
-    Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting, TenantFunction,
+    BUDGET_BYTES, Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting,
+    TenantFunction,
 };
 use super::world::World;
 use crate::history::Fault;
@@ -27,6 +28,8 @@ const KAFKA_PROGRESS_BYTES: usize = 3_000;
 /// instant calls each key would get its own, and one case would take hours.
 const LARGE_KEYS: usize = 20_000;
 const LARGE_CALL: Duration = Duration::from_millis(5);
+/// The same holds for records that exceed the byte budget. A read takes this long then, and has up to 2 MiB.
+const RELOAD_CALL: Duration = Duration::from_millis(1);
 
 pub(super) struct Logs {
     pub(super) source: Arc<dyn Log>,
@@ -42,19 +45,21 @@ impl Logs {
     pub(super) fn in_memory(case: &Case, runtime: &Arc<dyn Runtime>) -> Self {
         let open = |partitions| {
             let runtime = Arc::clone(runtime);
-            // These logs have no retention, and the largest cases write over a gigabyte to the overflow log.
-            let builder = MemoryLog::builder().partitions(partitions).capacity_bytes(4 << 30);
+            // These logs have no retention, and count a payload in full although all share one buffer.
+            let builder = MemoryLog::builder().partitions(partitions).capacity_bytes(64 << 30);
             builder.clock(move || runtime.wall()).build().expect("at least one partition")
         };
         let source = open(case.partitions);
         let (log, runtime, is_large) =
             (source.clone(), Arc::clone(runtime), case.stuck_keys() >= LARGE_KEYS);
+        let exceeds_bytes = (case.records() * case.record_bytes) as u64 > BUDGET_BYTES;
+        let read = if exceeds_bytes { RELOAD_CALL } else { LARGE_CALL };
         let subscribe = move || {
-            if !is_large {
+            if !is_large && !exceeds_bytes {
                 return log.subscribe(SUBSCRIPTION);
             }
             let store = Hooked::new(log.store()).delay(Call::Commit, &runtime, LARGE_CALL);
-            let slow = Hooked::new(log.clone()).delay(Call::Read, &runtime, LARGE_CALL);
+            let slow = Hooked::new(log.clone()).delay(Call::Read, &runtime, read);
             ConsumerBuilder::new(SUBSCRIPTION, slow, store).membership(log.membership())
         };
         Self {
@@ -162,7 +167,8 @@ fn configure(world: &Arc<World>, logs: &Logs) -> ConsumerBuilder {
         .runtime(SimulatedProcess::on(Arc::clone(&world.runtime)))
         .workers(2)
         .seed(case.seed)
-        .budget(Budget::new(case.budget, 64 << 20))
+        .budget(Budget::new(case.budget, BUDGET_BYTES))
+        .batch(case.batch, Duration::ZERO)
         .concurrency(case.concurrency)
         .on_warning(move |warning| note(&warned, warning))
         .on_exhausted(match case.policy {

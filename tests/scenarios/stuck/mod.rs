@@ -9,8 +9,10 @@ mod draw;
 mod driver;
 mod known;
 mod ledger;
+mod limits;
 mod member;
 mod pacing;
+mod payloads;
 mod shrink;
 mod waits;
 mod world;
@@ -21,11 +23,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use self::case::Case;
-use crate::{for_each_seed, seeds};
+use self::driver::EXCUSED;
+use crate::{assert_rare, for_each_seed, seeds, stored};
 
 #[test]
 fn healthy_records_start_while_others_are_stuck() {
-    let features = ["kill", "isolation", "tenant isolation", "breaker", "tenant breaker"];
+    let features = ["kill", "batch", "isolation", "tenant isolation", "breaker", "tenant breaker"];
     check(16..34, draw::stuck, &features);
 }
 
@@ -40,22 +43,9 @@ fn restarts_repeat_only_after_a_change_and_then_in_order() {
 }
 
 #[test]
-fn seeds_that_found_faults_pass() {
-    // Postponed keys hide a tenant's stall, or take the probes of a consumer or a tenant. Probes hide the stall of a
-    // partition. Many small tenants beside a larger one. Isolated groups leave a partition little room. A breaker
-    // that closes too soon. Long keys in a tenant, under a size limit. Probes repeat the keys that an isolation has
-    // left in the log.
-    for seed in [740, 717, 1903, 1284, 1372, 2828, 1433, 2100, 2877, 4005] {
-        assert_eq!(driver::run(&draw::stuck(seed)).fault, None, "seed {seed}");
-    }
-    // Turns that crash-loop detection delays exceed a rate. Postponed tenants take the loans of others. Keys
-    // that are given up and blocked fill the budget. A smaller loan hides a tenant's stall.
-    for seed in [479, 1433, 1496, 4477] {
-        assert_eq!(driver::run(&draw::operated(seed)).fault, None, "seed {seed}");
-    }
-    // A repeat over records that retention has deleted, and retention that passes the cursor of an isolated key.
-    for seed in [486, 810] {
-        assert_eq!(driver::run(&draw::restarts(seed)).fault, None, "seed {seed}");
+fn cases_that_found_faults_pass() {
+    for stored::Stored { found, case } in stored::read(include_str!("regressions.jsonl")) {
+        assert_eq!(driver::run(&case).fault, None, "{found}: {case:?}");
     }
 }
 
@@ -66,10 +56,13 @@ struct Totals {
     failed: BTreeMap<&'static str, Vec<u64>>,
     /// The longest wait of a run that passed, and its seed.
     longest_wait: (Duration, u64),
+    /// A change that keeps the behaviour keeps this.
+    digest: u64,
 }
 
 /// Runs the seeds. In the default ones, and in any thousand, each of `features` must have an effect.
 fn check(default: Range<u64>, draw: fn(u64) -> Case, features: &[&str]) {
+    let draw = |seed| draw::with_sizes(draw(seed));
     let seeds = seeds(default.clone());
     let is_sample = seeds == default || seeds.end - seeds.start >= 1000;
     let totals = Mutex::new(Totals::default());
@@ -79,6 +72,7 @@ fn check(default: Range<u64>, draw: fn(u64) -> Case, features: &[&str]) {
         }
         let outcome = driver::run(&draw(seed));
         let mut totals = totals.lock().expect("not poisoned");
+        totals.digest ^= outcome.digest;
         for feature in outcome.fired {
             *totals.fired.entry(feature).or_default() += 1;
         }
@@ -89,15 +83,19 @@ fn check(default: Range<u64>, draw: fn(u64) -> Case, features: &[&str]) {
                 if seeds.end - seeds.start == 1 {
                     let (case, fault) = shrink::shrink(draw(seed), fault);
                     println!("seed {seed} shrinks to {case:?}\n  {fault:?}");
+                    println!("for regressions.jsonl: {}", stored::line(fault.rule, &case));
                 }
             }
             None => totals.longest_wait = totals.longest_wait.max((outcome.longest_wait, seed)),
         }
     });
-    let Totals { fired, failed, longest_wait } = totals.into_inner().expect("not poisoned");
+    let Totals { fired, failed, longest_wait, digest } = totals.into_inner().expect("not poisoned");
     let count = failed.values().flatten().count();
-    println!("seeds={seeds:?} failed={count} longest wait and its seed={longest_wait:?} {fired:?}");
+    println!(
+        "seeds={seeds:?} failed={count} digest={digest:x} longest wait and its seed={longest_wait:?} {fired:?}"
+    );
     assert!(failed.is_empty(), "failing seeds: {failed:?}; shrink one with PROCESSION_SEED");
+    assert_rare(EXCUSED, fired.get(EXCUSED).copied().unwrap_or(0), 35, &seeds);
     for feature in features.iter().filter(|_| is_sample) {
         assert!(fired.contains_key(*feature), "no run exercised: {feature}");
     }

@@ -44,6 +44,8 @@ fn smaller(case: &Case) -> Vec<Case> {
         add(&|it| _ = it.settings.remove(setting));
     }
     add(&|it| it.partitions = 1);
+    add(&|it| it.batch = 1);
+    add(&|it| it.record_bytes = 8);
     add(&|it| it.tenant_concurrency = None);
     add(&|it| it.turn = Duration::ZERO);
     for set in 0..case.sets.len() {

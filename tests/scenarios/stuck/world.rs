@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::{pending, poll_fn};
+use std::hash::{DefaultHasher, Hash};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use procession::{Failure, Record, Runtime, Turn};
 use super::case::{Case, Condition, Key, TENANT_WAIT};
 use super::ledger::Ledger;
 use super::pacing::Pacing;
+use super::payloads::Payloads;
 use super::waits::Waits;
 use crate::history::Fault;
 
@@ -29,6 +31,9 @@ pub(super) struct State {
     pub(super) ledger: Ledger,
     pub(super) waits: Waits,
     pub(super) pacing: Pacing,
+    payloads: Payloads,
+    /// Covers the record and the time of every turn.
+    pub(super) digest: DefaultHasher,
     /// The keys that the current member has given up.
     pub(super) given_up: BTreeSet<usize>,
     /// The first broken rule.
@@ -48,6 +53,8 @@ impl World {
             ledger: Ledger::new(keys.len()),
             waits: Waits::new(case, &keys),
             pacing: Pacing::default(),
+            payloads: Payloads::new(case),
+            digest: DefaultHasher::new(),
             given_up: BTreeSet::new(),
             fault: None,
             member: 0,
@@ -78,12 +85,11 @@ impl World {
         if key.condition == Condition::Healthy {
             state.waits.owe(key.tenant, index, number);
         }
-        Record::new(key.name(index), [index as u32, number].map(u32::to_le_bytes).concat())
+        Record::new(key.name(index), state.payloads.add(index, number))
     }
 
     pub(super) async fn handle(self: Arc<Self>, member: u32, turn: Turn) -> Result<(), Failure> {
-        let field = |at: usize| turn.payload()[at..at + 4].try_into().map(u32::from_le_bytes);
-        let (index, number) = (field(0).expect("a key") as usize, field(4).expect("a number"));
+        let (index, number) = self.state().payloads.identify(turn.record());
         let Some(mut open) = self.begin(member, index, number) else { return pending().await };
         if open.condition == Condition::Hung {
             _ = self.healed.clone().await;
@@ -112,6 +118,15 @@ impl World {
         if self.state().member != member {
             pending::<()>().await;
         }
+        for stored in &turn.records()[1..] {
+            let mut state = self.state();
+            state.fired.insert("batch");
+            state.ledger.end(index, true);
+            let (key, number) = state.payloads.identify(stored);
+            if let Err(fault) = state.ledger.begin(key, number) {
+                state.fault.get_or_insert(fault);
+            }
+        }
         open.has_succeeded = true;
         Ok(())
     }
@@ -121,6 +136,7 @@ impl World {
         if state.member != member {
             return None;
         }
+        (index, number, now).hash(&mut state.digest);
         let condition = if state.stuck.is_some() { key.condition } else { Condition::Healthy };
         if let Err(fault) = state.ledger.begin(index, number) {
             state.fault.get_or_insert(fault);

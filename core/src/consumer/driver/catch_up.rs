@@ -196,7 +196,7 @@ async fn retention_loop(engine: &Engine, id: LogId, log: &dyn Log) {
 
 /// The offset below which records have used up three quarters of their retention. A size limit is assumed to be
 /// reached once records have been deleted.
-async fn last_quarter_end(
+pub(super) async fn last_quarter_end(
     engine: &Engine,
     log: &dyn Log,
     claim: Claim,

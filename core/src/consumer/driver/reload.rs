@@ -1,46 +1,79 @@
-//! Reads the bodies that the executor dropped to save memory.
+//! Reads the payloads that the executor has evicted, and tells it which records the log will keep.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use super::wait::run_jobs;
+use futures::FutureExt;
+
+use super::catch_up::last_quarter_end;
+use super::wait::{retry, run_jobs};
 use crate::ErrorKind;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::log::Want;
+use crate::log::{CleanupPolicy, Want};
 use crate::membership::OutOfRange;
-use crate::types::{Claim, Offset};
+use crate::runtime::yield_now;
+use crate::types::{Budget, Claim, Offset};
 
-/// Serves the executor's requests, with one read at a time per claim.
 pub(super) async fn reload_loop(engine: &Engine) {
-    let mut busy = HashSet::new();
-    run_jobs(engine, |jobs, finished: Option<Claim>| {
-        if let Some(claim) = finished {
-            busy.remove(&claim);
+    // A log that cannot determine its policy logs a warning each time.
+    let mut policies = HashMap::new();
+    run_jobs(engine, |jobs, _| {
+        let (reads, questions): (Vec<_>, _) = engine.locked(|state| {
+            (std::iter::from_fn(|| state.begin_reload()).collect(), state.take_horizon_questions())
+        });
+        for (claim, offset, max) in reads {
+            let job = async move {
+                reload(engine, claim, offset, max).await;
+                // A log that answers at once must not keep the driver's other loops from running.
+                yield_now().await;
+                engine.locked(|state| state.end_reload(claim));
+            };
+            jobs.push(job.left_future());
         }
-        for (claim, offsets) in engine.locked(|state| state.reloads().pending(&busy)) {
-            busy.insert(claim);
-            jobs.push(async move {
-                // Ascending, so that one read answers the requests that follow it.
-                for offset in offsets {
-                    reload(engine, claim, offset).await;
-                }
-                claim
-            });
+        for claim in questions {
+            let log = engine.log(claim.partition);
+            let policy = *policies.entry(log.info().uuid).or_insert_with(|| log.cleanup_policy());
+            jobs.push(find_horizon(engine, claim, policy).right_future());
         }
     })
     .await;
 }
 
-async fn reload(engine: &Engine, claim: Claim, offset: Offset) {
-    let Some(max) = engine.locked(|state| state.begin_reload(claim, offset)) else { return };
-    let partition = claim.partition;
-    let want = Want { partition: partition.partition, from: offset, max };
-    let read = engine.log(partition).read(&[want], max).await;
+async fn find_horizon(engine: &Engine, claim: Claim, policy: CleanupPolicy) {
+    let from = if policy.compacts {
+        None
+    } else if policy.keeps_unfinished {
+        Some(Offset::ZERO)
+    } else {
+        let log = engine.log(claim.partition);
+        let request = || last_quarter_end(engine, &*log, claim, policy).boxed();
+        let warning = |error| Warning::CatchUpWaits { log: log.info().name.clone(), error };
+        retry(engine, || !engine.is_cancelled(claim), warning, request).await.ok()
+    };
     let now = engine.runtime.now();
-    let error = match read.map(|chunks| chunks.into_iter().next()) {
-        Ok(Some(mut chunk))
-            if chunk.records.first().is_some_and(|first| first.offset == offset) =>
-        {
+    engine.update(|state, effects| state.set_horizon(claim, from, now, effects));
+}
+
+async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
+    let (partition, log) = (claim.partition, engine.log(claim.partition));
+    let wants = [Want { partition: partition.partition, from: offset, max }];
+    let is_wanted = || {
+        !engine.is_cancelled(claim)
+            && engine.locked(|state| state.reload_size(claim, offset).is_some())
+    };
+    let warning = |error| Warning::CatchUpWaits { log: log.info().name.clone(), error };
+    let request = async || {
+        let chunks = log.read(&wants, max).await?;
+        // Only an answer that passes the offset shows that its record is gone.
+        chunks.into_iter().find(|chunk| offset < chunk.next).ok_or_else(|| {
+            let error = engine.config.error(ErrorKind::Unavailable).in_partition(partition);
+            error.with_hint("the log returned nothing for offsets that it has delivered before")
+        })
+    };
+    let read = retry(engine, is_wanted, warning, || request().boxed()).await;
+    let now = engine.runtime.now();
+    let error = match read {
+        Ok(mut chunk) if chunk.records.first().is_some_and(|first| first.offset == offset) => {
             engine.config.rekey(&mut chunk.records);
             return engine.update(|state, effects| state.reloaded(claim, chunk, now, effects));
         }
@@ -51,7 +84,7 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset) {
         }
         Err(error) => error,
     };
-    if engine.is_cancelled(claim) {
+    if !is_wanted() {
         // The new owner of the partition may have handled the record.
         return;
     }

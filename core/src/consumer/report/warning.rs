@@ -163,7 +163,7 @@ pub enum Warning {
         /// The error, with its sources.
         error: String,
     },
-    /// The backlog of isolated groups cannot be read. The read is retried. Reported again only after a read has
+    /// Records that isolated or stuck groups have left in the log cannot be read. The read is retried. Reported again only after a read has
     /// succeeded.
     ///
     /// Remedy: Restore access to the log.
@@ -174,7 +174,7 @@ pub enum Warning {
         /// The error.
         error: String,
     },
-    /// The oldest backlog of the partition's isolated groups is in the last quarter of the log's retention.
+    /// The oldest backlog of the partition's isolated or stuck groups is in the last quarter of the log's retention.
     /// [`OutOfRange`](crate::OutOfRange) applies when it is deleted. Reported again only after it has left that
     /// quarter.
     ///

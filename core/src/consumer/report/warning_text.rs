@@ -150,11 +150,11 @@ impl fmt::Display for Warning {
             ),
             Self::CatchUpWaits { log, error } => write!(
                 f,
-                "cannot read the backlog of isolated keys from log \"{log}\", retrying: {error}"
+                "cannot read the backlog of waiting keys from log \"{log}\", retrying: {error}"
             ),
             Self::RetentionNear { partition, group, offset } => write!(
                 f,
-                "partition {partition}: retention will soon delete the backlog of isolated {}, which is at \
+                "partition {partition}: retention will soon delete the backlog of {}, which is at \
                  offset {offset}; unblock the key or increase the retention",
                 GroupName(group)
             ),

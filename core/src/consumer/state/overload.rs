@@ -39,6 +39,8 @@ struct Limit {
     running: HashSet<TurnId>,
     /// Those may hang. That is false once one of them has succeeded, until nothing succeeds during a timeout.
     may_hang: bool,
+    /// Until then the next place is for a first attempt. Otherwise retries could take it each time.
+    reserved_until: Option<Instant>,
 }
 
 /// A turn that has timed out.
@@ -71,10 +73,23 @@ impl Overload {
     }
 
     /// How long a turn must wait, if the free place is the one for records that have not timed out.
-    pub(super) fn delay(&self, group: u64, tenant: Option<&GroupKey>) -> Option<Duration> {
-        let limit = self.limit.as_ref()?;
-        (limit.running.len() >= limit.turns as usize && limit.has_timed_out(group, tenant))
-            .then(|| (limit.timeout / 4).max(Duration::from_millis(1)))
+    pub(super) fn delay(
+        &mut self,
+        group: u64,
+        tenant: Option<&GroupKey>,
+        is_retry: bool,
+        now: Instant,
+    ) -> Option<Duration> {
+        let limit = self.limit.as_mut().filter(|it| it.has_timed_out(group, tenant))?;
+        let delay = (limit.timeout / 4).max(Duration::from_millis(1));
+        let is_full = limit.running.len() >= limit.turns as usize;
+        if is_retry || limit.groups.contains(&group) {
+            return (is_full || limit.reserved_until.is_some_and(|at| now < at)).then_some(delay);
+        }
+        if is_full {
+            limit.reserved_until = Some(later(now, 2 * delay));
+        }
+        is_full.then_some(delay)
     }
 
     pub(super) fn started(&mut self, turn: TurnId, group: u64, tenant: Option<&GroupKey>) {
@@ -108,6 +123,7 @@ impl Overload {
             self.limit = Some(Box::new(Limit {
                 since: now,
                 may_hang: true,
+                reserved_until: None,
                 turns,
                 timeout,
                 tenant: tenant.cloned(),

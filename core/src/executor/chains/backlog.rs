@@ -110,6 +110,7 @@ impl Chains {
             return false;
         };
         let (offset, bytes) = (stored.offset, stored.record.size_bytes() as u64);
+        let evicts = self.evicts_on_arrival(slot, index, bytes, now);
         if !self
             .claims
             .live_mut(slot)
@@ -125,6 +126,15 @@ impl Chains {
         live.cursors.took(index, offset, chain, tenant.as_ref());
         let entry = live.window.deliver_detached(offset);
         self.append(slot, entry, stored, lookup, bytes, now);
+        if evicts && let Some(live) = self.claims.live_mut(slot) {
+            live.held.bytes -= live.entries.evict(entry);
+            live.cursors.evicted(index, bytes);
+            if live.cursors.is_tenant(index) {
+                live.entries.get_mut(entry).set_queued();
+            }
+            self.groups.get_mut(chain).detach_name();
+            self.evicting.insert(slot);
+        }
         true
     }
 
@@ -174,8 +184,8 @@ impl Chains {
             .any(|it| it.cursors.is_any_short(Budget::MAX, 0) || it.cursors.is_any_tenant_behind())
     }
 
-    /// The claims that have isolated groups.
+    /// The claims that have isolated or evicted groups.
     pub(crate) fn isolating_claims(&self) -> impl Iterator<Item = Claim> {
-        self.isolating.iter().filter_map(|slot| Some(self.claims.live(*slot)?.claim))
+        self.isolating.union(&self.evicting).filter_map(|slot| Some(self.claims.live(*slot)?.claim))
     }
 }

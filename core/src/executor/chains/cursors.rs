@@ -23,6 +23,7 @@ use std::sync::Arc;
 use self::tenant::TenantPart;
 use super::entries::NIL;
 use super::pace::Pace;
+use super::plan::eviction::Usage;
 use super::timers::Nanos;
 use crate::types::{Budget, GroupCursor, Offset, Ranges};
 
@@ -68,6 +69,8 @@ struct Group {
     /// The offsets of its records in memory. Those that a drain drops stay here.
     unfinished: VecDeque<Offset>,
     bytes: u64,
+    /// Bytes do not limit it, because the records that exceed them are evicted as they arrive.
+    keeps_offsets: bool,
     /// While it follows the claim's reader, the fetch position counts if that is higher.
     cursor: Offset,
     feed: Feed,
@@ -261,7 +264,8 @@ impl Cursors {
     pub(super) fn truncate(&mut self, index: u32, keep: usize, bytes: u64) {
         self.unlist(index);
         let group = &mut self.groups[index as usize];
-        self.held = self.held.minus(Budget::new((group.unfinished.len() - keep) as u64, bytes));
+        self.held =
+            self.held.minus_exact(Budget::new((group.unfinished.len() - keep) as u64, bytes));
         group.cursor = group.unfinished[keep];
         group.bytes -= bytes;
         group.unfinished.truncate(keep);
@@ -281,9 +285,33 @@ impl Cursors {
         group.pace.finish(step.unwrap_or(1), !group.unfinished.is_empty(), now);
         group.finished_below = group.finished_below.max(offset.after());
         group.bytes -= bytes;
-        self.held = self.held.minus(Budget::new(1, bytes));
+        self.held = self.held.minus_exact(Budget::new(1, bytes));
         self.version += 1;
         self.note_if_low(index);
+    }
+
+    pub(super) fn usage(&self, index: u32) -> Usage {
+        let group = self.get(index);
+        Usage { held: group.bytes, room: group.max(self.max).bytes }
+    }
+
+    /// Records in memory have lost payloads of this size.
+    pub(super) fn evicted(&mut self, index: u32, bytes: u64) {
+        self.groups[index as usize].bytes -= bytes;
+        self.held.bytes -= bytes;
+        if bytes > 0 {
+            self.groups[index as usize].forget_refusal();
+            self.note_if_low(index);
+        }
+    }
+
+    pub(super) fn set_keeps_offsets(&mut self, index: u32, yes: bool) {
+        self.groups[index as usize].keeps_offsets = yes;
+    }
+
+    /// What limits the records of a group that has this room.
+    pub(super) fn limit(&self, index: u32, room: Budget) -> Budget {
+        self.get(index).limit(room)
     }
 
     /// Each group may hold `max` from now on, and one record beyond its bytes. It is read at `refill` quarters of that.
@@ -332,7 +360,7 @@ impl Cursors {
         group.misses = 0;
         let is_full = match group.tenant {
             Some(_) => group.tenant_refuses(offset),
-            None => self.max.minus(group.held()).is_spent(),
+            None => group.limit(self.max).minus(group.held()).is_spent(),
         };
         if is_full {
             group.cursor = offset;
@@ -435,6 +463,7 @@ impl Group {
             tenant: None,
             unfinished: VecDeque::new(),
             bytes: 0,
+            keeps_offsets: false,
             cursor,
             last: None,
             finished_below: Offset::ZERO,
@@ -455,6 +484,10 @@ impl Group {
         self.unfinished.front().map_or(cursor, |first| cursor.min(*first))
     }
 
+    const fn limit(&self, room: Budget) -> Budget {
+        if self.keeps_offsets { Budget::new(room.records, u64::MAX) } else { room }
+    }
+
     fn held(&self) -> Budget {
         Budget::new(self.unfinished.len() as u64, self.bytes)
     }
@@ -463,6 +496,7 @@ impl Group {
         if let Some(part) = &self.tenant {
             return self.tenant_quarters(part);
         }
+        let max = self.limit(max);
         let quarters = self.held().each(max, |held, max| (held * 4).div_ceil(max.max(1)));
         quarters.records.max(quarters.bytes)
     }

@@ -19,6 +19,9 @@ pub(super) struct Entries {
     entries: Vec<Entry>,
     /// Grows only as far as the slots that have held headers, because many logs have none.
     headers: Vec<Headers>,
+    /// The number of evicted records, and the bytes of those of them that were reloaded.
+    evicted: u64,
+    reloaded_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +43,7 @@ pub(super) struct Entry {
     sequence: Option<NonZeroU64>,
     log_time: Timestamp,
     routing: RoutingEpoch,
-    /// Counted attempts that have ended, times sixteen, and four flags.
+    /// Counted attempts that have ended, times [`ATTEMPT`], and the flags.
     flags: u32,
 }
 
@@ -52,7 +55,13 @@ const TIMED: u32 = 2;
 const DIVERTED: u32 = 4;
 /// The record has headers.
 const HEADERS: u32 = 8;
-const ATTEMPT: u32 = 16;
+/// Its reader is not charged for the body. If it has one, that was reloaded.
+const EVICTED: u32 = 16;
+/// A turn has left it unfinished.
+const RETRY: u32 = 32;
+/// It was evicted while it waited for its tenant.
+const QUEUED: u32 = 64;
+const ATTEMPT: u32 = 128;
 
 impl Entries {
     /// Puts a record into `slot`, moving its body out of `stored`; without it if `keep` is false.
@@ -68,20 +77,58 @@ impl Entries {
         if keep {
             self.fill(slot, stored);
         } else {
-            entry.log_time = stored.log_time;
+            (entry.log_time, entry.flags) = (stored.log_time, EVICTED);
+            self.evicted += 1;
         }
     }
 
-    /// Takes the body out of a slot; returns its bytes.
+    /// Frees a slot; returns its [bytes](Self::bytes).
     #[inline]
     pub(super) fn clear(&mut self, slot: u32) -> u64 {
         self.links[slot as usize].chain = NIL;
+        if self.get(slot).is_evicted() {
+            self.evict(slot);
+            self.evicted -= 1;
+            return 0;
+        }
         self.drop_body(slot)
+    }
+
+    /// Drops the body and keeps the entry; returns its [bytes](Self::bytes).
+    #[inline(never)]
+    pub(super) fn evict(&mut self, slot: u32) -> u64 {
+        let bytes = self.drop_body(slot);
+        if self.get(slot).is_evicted() {
+            self.reloaded_bytes -= bytes;
+            return 0;
+        }
+        self.get_mut(slot).flags |= EVICTED;
+        self.evicted += 1;
+        bytes
+    }
+
+    /// Gives a record without a body the one that was read again.
+    pub(super) fn reload(&mut self, slot: u32, stored: &mut Stored) {
+        self.fill(slot, stored);
+        self.reloaded_bytes += self.body_bytes(slot);
+    }
+
+    pub(super) const fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
+    pub(super) const fn reloaded_bytes(&self) -> u64 {
+        self.reloaded_bytes
+    }
+
+    /// The slots that hold records, in no particular order.
+    pub(super) fn used(&self) -> impl Iterator<Item = u32> {
+        (0..self.links.len() as u32).filter(|slot| self.chain_of(*slot) != NIL)
     }
 
     /// Moves the body out of `stored` into a slot.
     #[inline(always)]
-    pub(super) fn fill(&mut self, slot: u32, stored: &mut Stored) {
+    fn fill(&mut self, slot: u32, stored: &mut Stored) {
         let (entry, timestamp) = (&mut self.entries[slot as usize], stored.record.timestamp());
         (entry.key, entry.payload) = stored.record.take_key_and_payload();
         entry.timestamp = timestamp.unwrap_or_default();
@@ -101,8 +148,8 @@ impl Entries {
 
     /// Drops the body in a slot; returns its bytes.
     #[inline]
-    pub(super) fn drop_body(&mut self, slot: u32) -> u64 {
-        let bytes = self.bytes(slot);
+    fn drop_body(&mut self, slot: u32) -> u64 {
+        let bytes = self.body_bytes(slot);
         let entry = &mut self.entries[slot as usize];
         (entry.key, entry.payload) = (None, None);
         if entry.flags & HEADERS != 0 {
@@ -112,9 +159,13 @@ impl Entries {
         bytes
     }
 
-    /// The bytes of the body in a slot.
-    #[inline]
+    /// The bytes for which the record's reader is charged.
     pub(super) fn bytes(&self, slot: u32) -> u64 {
+        if self.get(slot).is_evicted() { 0 } else { self.body_bytes(slot) }
+    }
+
+    #[inline]
+    pub(super) fn body_bytes(&self, slot: u32) -> u64 {
         let entry = self.get(slot);
         let key = entry.key.as_ref().map_or(0, |key| key.as_bytes().len());
         let headers = self.headers(slot).map_or(0, |headers| headers.encoded().len());
@@ -211,7 +262,8 @@ impl Entries {
         moved: &[Option<u32>],
         mut moved_in_chain: impl FnMut(u32, u32, u32),
     ) {
-        let Self { links, entries, headers } = std::mem::take(self);
+        let Self { links, entries, headers, evicted, reloaded_bytes } = std::mem::take(self);
+        (self.evicted, self.reloaded_bytes) = (evicted, reloaded_bytes);
         self.headers =
             headers.into_iter().zip(moved).filter_map(|(it, new)| new.and(Some(it))).collect();
         self.headers.shrink_to_fit();
@@ -255,12 +307,36 @@ impl Entry {
         self.flags & BODY != 0
     }
 
+    pub(super) const fn is_evicted(&self) -> bool {
+        self.flags & EVICTED != 0
+    }
+
+    pub(super) const fn is_reloaded(&self) -> bool {
+        self.is_evicted() && self.has_body()
+    }
+
+    pub(super) const fn is_retry(&self) -> bool {
+        self.flags & RETRY != 0
+    }
+
+    pub(super) const fn set_retry(&mut self) {
+        self.flags = self.flags & !QUEUED | RETRY;
+    }
+
+    pub(super) const fn is_queued(&self) -> bool {
+        self.flags & QUEUED != 0
+    }
+
+    pub(super) const fn set_queued(&mut self) {
+        self.flags |= QUEUED;
+    }
+
     /// Counted attempts that have ended.
     pub(super) const fn attempts(&self) -> u32 {
         self.flags / ATTEMPT
     }
 
-    /// Counts an attempt, saturating at about 250 million.
+    /// Counts an attempt, saturating at about 33 million.
     pub(super) const fn count_attempt(&mut self) {
         if self.flags < u32::MAX - ATTEMPT {
             self.flags += ATTEMPT;

@@ -115,13 +115,18 @@ impl Chains {
         live.cursors.indexes().filter_map(first).collect()
     }
 
-    /// The isolated group of the claim that is furthest behind, among those with a backlog in the log.
+    /// The group of the claim that is furthest behind, among those with a backlog or a payload only in the log.
     pub(crate) fn oldest_isolated(&self, claim: Claim) -> Option<(Scope, Explain)> {
         let slot = self.claims.find_live(claim)?;
-        let position = self.claims.live(slot)?.window.fetch_position();
-        let groups = self.lagging_chains(slot).into_iter();
-        let groups = groups.filter_map(|chain| Some((chain, self.explain_chain(chain)?)));
+        let live = self.claims.live(slot)?;
+        let (entries, position) = (&live.entries, live.window.fetch_position());
+        let evicted = entries.used().filter(|entry| entries.get(*entry).is_evicted());
+        let evicted =
+            evicted.min_by_key(|it| live.window.offset(*it)).map(|it| entries.chain_of(it));
+        let explain = |chain| Some((chain, self.explain_chain(chain)?));
+        let groups = self.lagging_chains(slot).into_iter().filter_map(explain);
         let behind = groups.filter(|(_, it)| it.cursor.is_some_and(|cursor| cursor < position));
+        let behind = behind.chain(evicted.and_then(explain));
         let (chain, explain) = behind.min_by_key(|(_, it)| it.head)?;
         Some((self.scope_of(chain), explain))
     }

@@ -62,7 +62,7 @@ impl Chains {
             self.admit_beside_isolated(slot, &mut chunk.records[old..], end, now);
         }
         let Some(live) = self.claims.live_mut(slot) else { return };
-        self.held = self.held.plus(live.held.minus(before));
+        self.held = self.held.plus(live.held.minus_exact(before));
         live.awaits_threshold = false;
         if new {
             live.window.advance(chunk.next);
@@ -182,9 +182,11 @@ impl Chains {
 
     /// Makes a record terminal whose `Load` found it deleted.
     pub(super) fn skip_missing(&mut self, slot: u32, offset: Offset, now: Nanos) -> Completed {
-        let Some(live) = self.claims.live_mut(slot) else { return Completed::default() };
         let asked = self.loading.remove(&(slot, offset));
         let Some(chain) = asked else { return Completed::default() };
+        self.end_load(chain);
+        self.backlog_wanted = true;
+        let Some(live) = self.claims.live_mut(slot) else { return Completed::default() };
         let it = self.groups.get_mut(chain);
         if self.aside != 0 {
             live.collect_neighbors(it.tail, 1, &mut self.neighbors);
@@ -245,9 +247,7 @@ impl Chains {
         let claim = live.claim;
         let entry = live.entries.get(head);
         if !entry.has_body() {
-            it.state = State::Loading;
-            self.loading.insert((slot, offset), chain);
-            self.claims.check_credit(slot);
+            self.begin_load(chain, offset);
             return Next::Load { claim, offset };
         }
         let attempt = NonZeroU32::MIN.saturating_add(entry.attempts());
@@ -325,6 +325,9 @@ impl Chains {
             self.evict_if_stalled(chain);
             self.setbacks += 1;
         }
+        if self.reloaded_bytes != 0 {
+            self.count_reloaded(slot);
+        }
         if self.aside != 0 {
             completed.runnable |= self.resume_aside(slot, now);
         }
@@ -387,8 +390,8 @@ impl LiveClaim {
                 self.window.finish(head);
             }
             chain.count_finished();
-            self.held = self.held.minus(gone);
-            *held = held.minus(gone);
+            self.held = self.held.minus_exact(gone);
+            *held = held.minus_exact(gone);
         }
         if records > 0 && chain.len > 0 {
             chain.detach_name();

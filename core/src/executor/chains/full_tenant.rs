@@ -44,15 +44,23 @@ impl Observed {
         self.state == TenantState::CircuitOpen
     }
 
+    fn must_read(&self) -> bool {
+        match self.fill {
+            Fill::Starved | Fill::Refused => true,
+            Fill::Full => self.is_circuit_open(),
+            Fill::NotFull | Fill::WaitsForRead => false,
+        }
+    }
+
     /// The length from which a group should get its own cursor, if any should.
-    fn length_to_split(&self, is_busy: bool) -> Option<u64> {
+    fn length_to_split(&self, held: u64, is_busy: bool) -> Option<u64> {
         match self.fill {
             Fill::NotFull | Fill::WaitsForRead => None,
             Fill::Refused => Some(2),
             Fill::Starved if !is_busy => Some(2),
             // If all of its groups fail, cursors for them gain nothing. Each must have failed first.
             Fill::Full | Fill::Starved if self.is_circuit_open() => None,
-            Fill::Full | Fill::Starved => Some((self.held.records / 8).max(2)),
+            Fill::Full | Fill::Starved => Some((held / 8).max(2)),
         }
     }
 
@@ -105,8 +113,21 @@ impl Chains {
             live.cursors.set_loan(index, Loan { wanted, is_down, stuck, ..tenant.loan });
         }
         // The next check finds out whether it got the loan.
-        self.setbacks += u64::from(wanted != tenant.loan.wanted);
+        if wanted != tenant.loan.wanted {
+            self.lag_check.repeat_soon();
+        }
         has_split
+    }
+
+    /// Whether an isolated tenant is full, and only further records can give it something to run or to probe with.
+    pub(super) fn must_tenant_read(
+        &self,
+        slot: u32,
+        index: u32,
+        is_busy: bool,
+        now: Nanos,
+    ) -> bool {
+        self.observe_tenant(slot, index, is_busy, now).is_some_and(|it| it.must_read())
     }
 
     fn observe_tenant(&self, slot: u32, index: u32, is_busy: bool, now: Nanos) -> Option<Observed> {
@@ -142,10 +163,25 @@ impl Chains {
 
     /// The tenant's chains that should get their own cursors, ascending.
     fn choose_split(&self, slot: u32, index: u32, tenant: &Observed, is_busy: bool) -> Vec<u32> {
-        let Some(length) = tenant.length_to_split(is_busy) else { return Vec::new() };
+        let Some(live) = self
+            .claims
+            .live(slot)
+            .filter(|_| !matches!(tenant.fill, Fill::NotFull | Fill::WaitsForRead))
+        else {
+            return Vec::new();
+        };
+        // Eviction frees the bytes of waiting groups at a lower cost.
+        let for_bytes = self.evicting.contains(&slot) && live.cursors.lacks_only_bytes(index);
+        let counts = |chain| !for_bytes || !self.is_evicted(live, chain);
+        let is_candidate = |chain| {
+            counts(chain) && !(for_bytes && self.activity(live, chain, is_busy).is_waiting())
+        };
+        let held = live.cursors.tenant_chains(index).filter(|chain| counts(*chain)).count() as u64;
+        let Some(length) = tenant.length_to_split(held, is_busy) else { return Vec::new() };
         let is_refused = tenant.fill == Fill::Refused;
-        let to_free = (tenant.held.records / if is_refused { 16 } else { 4 }).max(1);
-        let is_long = |chain| u64::from(self.groups.get(chain).len) >= length;
+        let to_free = (held / if is_refused { 16 } else { 4 }).max(1);
+        let is_long =
+            |chain| u64::from(self.groups.get(chain).len) >= length && is_candidate(chain);
         let chains = self.chains_to_split(slot, index, to_free, |_, chain| is_long(chain));
         if !chains.is_empty() || !is_refused {
             return chains;
@@ -173,16 +209,19 @@ impl Chains {
         let freed = chains.len() as u64;
         chains.sort_unstable();
         chains.dedup();
+        if freed < to_free {
+            return Vec::new();
+        }
         // They must leave room for the cursors of other tenants.
-        let room = self.isolation_room(slot);
+        let room = self.isolation_room(slot, chains.iter().copied());
         let fits = if live.limit.is_unlimited() {
             let left = (self.claims.pool().isolated() as usize + chains.len()).div_ceil(8);
-            chains.len() + left <= room
+            chains.len() <= room && chains.len() + left <= self.cursors_left(live)
         } else {
             live.cursors.group_count() + chains.len() <= live.limit.cursors_in_tenants_max()
         };
         // Under a size limit the parts of the tenants then shrink, which makes room for the rest.
-        chains.truncate(if fits && freed >= to_free { room } else { 0 });
+        chains.truncate(if fits { room } else { 0 });
         chains
     }
 }

@@ -11,6 +11,7 @@ use super::Chains;
 use super::chain::State;
 use super::cursors::NewGroup;
 use super::entries::NIL;
+use super::evict::Activity;
 use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::executor::LagEvent;
@@ -33,12 +34,30 @@ impl Chains {
         }
     }
 
-    /// How many more groups of the claim can be isolated.
-    pub(super) fn isolation_room(&self, slot: u32) -> usize {
+    /// How many more groups of the claim can be isolated, if these chains are the candidates.
+    pub(super) fn isolation_room(&self, slot: u32, chains: impl Iterator<Item = u32>) -> usize {
         let Some(live) = self.claims.live(slot) else { return 0 };
         let max = self.isolated_max.min(live.limit.cursors_max());
-        let in_budget = self.claims.pool().isolation_room(live.record_bytes());
+        let stuck = || {
+            let is_stuck = |live, chain| {
+                self.groups.get(chain).len > 0 && self.activity(live, chain, true) != Activity::Runs
+            };
+            let mut stuck = chains.filter(|chain| is_stuck(live, *chain)).count();
+            for other in self.isolating.iter().filter_map(|slot| self.claims.live(*slot)) {
+                let chains = other.cursors.indexes().filter_map(|index| other.cursors.chain(index));
+                stuck += chains.filter(|chain| is_stuck(other, *chain)).count();
+            }
+            stuck as u64
+        };
+        let in_budget = self.claims.pool().isolation_room(live.record_bytes(), self.usage(), stuck);
         (max.saturating_sub(live.cursors.indexes().len()) as u64).min(in_budget) as usize
+    }
+
+    /// The same for stuck groups, without a size limit of the progress.
+    pub(super) fn cursors_left(&self, live: &LiveClaim) -> usize {
+        let in_budget =
+            self.claims.pool().isolation_room(live.record_bytes(), self.usage(), || u64::MAX);
+        self.isolated_max.saturating_sub(live.cursors.indexes().len()).min(in_budget as usize)
     }
 
     /// Returns false if the progress has no room for the cursors.
@@ -49,11 +68,7 @@ impl Chains {
         now: Nanos,
     ) -> bool {
         let Some(live) = self.claims.live(slot) else { return true };
-        // A head without its body is about to be reloaded, and its group is chosen again then.
-        let has_body =
-            |chain| live.entries.get(live.entries.first(self.groups.get(chain).tail)).has_body();
-        let mut chains: Vec<_> =
-            chains.iter().copied().filter(|(chain, _)| has_body(*chain)).collect();
+        let mut chains = chains.to_vec();
         chains.sort_unstable();
         let is_chosen = |entry| {
             chains.binary_search_by_key(&live.entries.chain_of(entry), |(chain, _)| *chain).is_ok()
@@ -105,9 +120,9 @@ impl Chains {
     ) {
         let (scope, it) = (self.scope_of(chain), self.groups.get_mut(chain));
         let Some(live) = self.claims.live_mut(it.slot) else { return };
-        let entries = || live.entries.ring(it.tail, it.len);
-        let unfinished = entries().map(|entry| live.window.offset(entry)).collect();
-        let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
+        let unfinished =
+            live.entries.ring(it.tail, it.len).map(|entry| live.window.offset(entry)).collect();
+        let bytes = live.bytes_of(it);
         let hash = GroupCursor::hash_of(scope.key.as_ref());
         let finished_before = Arc::clone(finished_before);
         let index = live
@@ -146,13 +161,13 @@ impl Chains {
         cursors.flat_map(|it| it.indexes().filter_map(|index| it.chain(index))).collect()
     }
 
-    /// Leaves the records that the group may not hold in the log, and those from the first dropped body on.
+    /// Leaves the records that the group may not hold in the log.
     fn truncate(&mut self, chain: u32, now: Nanos) {
         let (it, running) = (self.groups.get(chain), self.running(chain));
         let Some(live) = self.claims.live(it.slot).filter(|live| !live.draining) else { return };
-        let mut room = self.claims.pool().per_group();
+        let mut room = live.cursors.limit(it.cursor_index(), self.claims.pool().per_group());
         let fits = |entry: &u32| {
-            let fits = live.entries.get(*entry).has_body() && !room.is_spent();
+            let fits = !room.is_spent();
             room = room.minus(Budget::new(1, live.entries.bytes(*entry)));
             fits
         };
@@ -172,7 +187,9 @@ impl Chains {
         if keep == 0 {
             // Its backoff still applies when the head is read again.
             let backs_off = if state == State::BackingOff { until } else { 0 };
-            return self.drop_all(chain, backs_off, now);
+            let dropped = self.drop_all(chain, backs_off, now);
+            self.count_reloaded(slot);
+            return dropped;
         }
         // The ready queues count a chain by its length.
         if state == State::Ready {
@@ -182,7 +199,8 @@ impl Chains {
         let first;
         ((it.tail, first), it.len) = (live.entries.cut(it.tail, keep), keep);
         let dropped = live.release_detached(first, len - keep);
-        self.held = self.held.minus(dropped);
+        self.held = self.held.minus_exact(dropped);
+        self.count_reloaded(slot);
         if state == State::Ready {
             self.make_ready(chain, now);
         }
@@ -199,7 +217,7 @@ impl Chains {
         let first = live.entries.first(std::mem::replace(&mut it.tail, NIL));
         self.loading.remove(&(it.slot, live.window.offset(first)));
         let dropped = live.release_detached(first, std::mem::take(&mut it.len));
-        self.held = self.held.minus(dropped);
+        self.held = self.held.minus_exact(dropped);
         it.leave_tenant_cursor();
         if !it.has_open_turn() {
             self.retire(chain, free_at, now);
@@ -300,7 +318,7 @@ impl LiveClaim {
             self.window.release(entry);
             entry = self.entries.next_of(entry);
         }
-        (self.held, self.truncated) = (self.held.minus(dropped), true);
+        (self.held, self.truncated) = (self.held.minus_exact(dropped), true);
         dropped
     }
 }

@@ -27,10 +27,10 @@ struct Cut {
 
 impl Chains {
     /// How many more tenants of the claim can be isolated.
-    pub(super) fn tenant_room(&self, slot: u32) -> usize {
+    pub(super) fn tenant_room(&self, slot: u32, is_busy: bool) -> usize {
         let Some(live) = self.claims.live(slot) else { return 0 };
         let in_progress = live.limit.tenants_max(TENANT_BYTES_MIN);
-        let in_budget = self.claims.pool().tenant_room(live.record_bytes());
+        let in_budget = self.claims.pool().tenant_room(live.record_bytes(), self.usage(), is_busy);
         let in_setting = self.isolated_max.saturating_sub(live.cursors.indexes().len());
         in_progress.saturating_sub(live.cursors.tenant_count()).min(in_budget).min(in_setting)
     }
@@ -133,7 +133,7 @@ impl Chains {
         for &chain in chains {
             let it = self.groups.get(chain);
             let head = live.entries.get(live.entries.first(it.tail));
-            let is_diverted = head.has_body() && (head.is_diverted() || it.is_diverted());
+            let is_diverted = head.is_diverted() || it.is_diverted();
             let pinned = self.running(chain).max(is_diverted.into());
             let entries = live.entries.ring(it.tail, it.len).enumerate();
             records
@@ -144,7 +144,7 @@ impl Chains {
         let mut cut = Cut { at: None, kept: KeptRecords::default(), chains };
         for (offset, entry, chain, is_pinned) in records {
             let has_room = !max.is_spent() || offset < keep_below;
-            let fits = cut.at.is_none() && has_room && live.entries.get(entry).has_body();
+            let fits = cut.at.is_none() && has_room;
             if !fits && !is_pinned {
                 cut.at.get_or_insert(offset);
                 continue;
@@ -199,7 +199,7 @@ impl Chains {
     fn truncate_tenant(&mut self, slot: u32, index: u32, max: Budget, now: Nanos) {
         let Some(live) = self.claims.live(slot) else { return };
         // The margin spares the work when only a few more groups are isolated.
-        let max = max.each(live.cursors.loan(index).granted, u64::max);
+        let max = live.cursors.limit(index, max.each(live.cursors.loan(index).granted, u64::max));
         let margin = max.each(max, |max, _| max / 4 + 1);
         if max.plus(margin).minus(live.cursors.held_by(index)).is_spent() {
             self.rewind_tenant((slot, index), max, Offset::ZERO, now);

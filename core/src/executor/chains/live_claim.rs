@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
-use super::chain::ChainTable;
+use super::chain::{Chain, ChainTable};
 use super::cursors::Cursors;
-use super::entries::{Entries, NIL};
+use super::entries::{Entries, Entry, NIL};
 use super::lag::LagMonitor;
+use super::plan::eviction::{Horizon, WindowSearch};
 use super::pool::Pool;
 use super::progress_limit::ProgressLimit;
 use super::ready::Queue;
@@ -28,6 +29,10 @@ pub(super) struct LiveClaim {
     pub(super) entries: Entries,
     pub(super) cursors: Cursors,
     pub(super) monitor: LagMonitor,
+    pub(super) search: WindowSearch,
+    pub(super) horizon: Horizon,
+    /// Its part of the executor's total.
+    pub(super) reloaded_bytes: u64,
     /// How many consecutive checks for tenants to isolate have found it full.
     pub(super) full_checks: u32,
     /// Since when groups that cannot be isolated fill it.
@@ -52,7 +57,7 @@ pub(super) struct LiveClaim {
     pub(super) aside: Queue,
     /// Chains in the ready queues.
     pub(super) ready: usize,
-    /// Records that are not terminal, and the bytes of their bodies.
+    /// Records that are not terminal, and the bytes of those that were never evicted.
     pub(super) held: Budget,
     /// Everything delivered under this claim, including finished records.
     pub(super) delivered: Budget,
@@ -120,6 +125,9 @@ impl LiveClaim {
             entries: Entries::default(),
             cursors,
             monitor: LagMonitor::default(),
+            search: WindowSearch::default(),
+            horizon: Horizon::default(),
+            reloaded_bytes: 0,
             full_checks: 0,
             blocked_since: None,
             is_throttled: false,
@@ -157,7 +165,16 @@ impl LiveClaim {
 
     /// The average size of its records.
     pub(super) fn record_bytes(&self) -> u64 {
-        self.held.bytes / self.held.records.max(1)
+        self.held.bytes / (self.held.records - self.entries.evicted()).max(1)
+    }
+
+    /// The first entry of a chain that has records.
+    pub(super) fn head(&self, chain: &Chain) -> &Entry {
+        self.entries.get(self.entries.first(chain.tail))
+    }
+
+    pub(super) fn bytes_of(&self, chain: &Chain) -> u64 {
+        self.entries.ring(chain.tail, chain.len).map(|entry| self.entries.bytes(entry)).sum()
     }
 
     pub(super) const fn allowance(&self) -> Budget {

@@ -1,5 +1,6 @@
 //! The default executor: one queue (a *chain*) of unfinished records per active scope.
 
+mod accounts;
 mod aside;
 mod backlog;
 mod bodies;
@@ -7,6 +8,7 @@ mod chain;
 mod claims;
 mod cursors;
 mod entries;
+mod evict;
 mod explain;
 mod flow;
 mod full_tenant;
@@ -21,10 +23,12 @@ mod options;
 mod ordering_key;
 mod overview;
 mod pace;
+mod plan;
 mod pool;
 mod progress_limit;
 mod read_ahead;
 mod ready;
+mod reload;
 mod revoke;
 mod tenant_monitor;
 mod tenants;
@@ -35,7 +39,7 @@ mod watermark;
 
 pub use options::ChainsOptions;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::time::Instant;
 
@@ -101,7 +105,17 @@ pub struct Chains {
     /// The chains of standalone records that a zombie still runs. A redelivery waits in that chain.
     standalone_zombies: HashMap<(u32, Offset), u32>,
     /// The chain of each head with a pending `Load`.
-    loading: HashMap<(u32, Offset), u32>,
+    loading: BTreeMap<(u32, Offset), u32>,
+    /// The bytes of reloaded payloads, which are not part of `held`.
+    reloaded_bytes: u64,
+    /// Since when running turns have left no room for reloads.
+    reloads_blocked_since: Option<Nanos>,
+    /// Whether waiting groups may be evicted, and the slots of the claims in which some are.
+    evicts: bool,
+    evicting: BTreeSet<u32>,
+    /// The last check could not evict enough, so reading must not wait for the next.
+    is_unevictable: bool,
+    horizon_questions: Vec<Claim>,
     claims: Claims,
     progress_bytes_max: usize,
     /// The number of records that a claim may always hold.
@@ -156,7 +170,15 @@ impl Chains {
             groups: ChainTable::new(options.seed),
             empty_chains: 0,
             standalone_zombies: HashMap::new(),
-            loading: HashMap::new(),
+            loading: BTreeMap::new(),
+            reloaded_bytes: 0,
+            reloads_blocked_since: None,
+            // Isolation reads any log again.
+            evicts: (options.rereadable || options.isolated_max > 0)
+                && options.order != super::Order::PerPartition,
+            evicting: BTreeSet::new(),
+            is_unevictable: false,
+            horizon_questions: Vec::new(),
             claims: Claims::new(
                 Pool::new(options.budget, options.lends, options.turn_records_max),
                 options.ranges_max,
@@ -209,6 +231,11 @@ impl Chains {
     fn work(&self) -> Work {
         let Load { groups, open, held } = self.load();
         Work { records: held.records, groups, turns: open }
+    }
+
+    /// Increases whenever a check for lag could find something new.
+    const fn changes(&self) -> u64 {
+        self.finished + self.admissions + self.setbacks
     }
 
     fn scope_of(&self, chain: u32) -> Scope {
@@ -305,6 +332,8 @@ impl GroupExecutor for Chains {
 
     fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
         let Some(slot) = self.claims.find_live(claim) else { return 0 };
+        self.check_accounts(slot);
+        self.check_totals();
         match how {
             Revoke::Drain => self.drain(slot),
             Revoke::Fence => self.fence(slot),
@@ -314,6 +343,9 @@ impl GroupExecutor for Chains {
     fn progress(&mut self, claim: Claim) -> Option<Progress> {
         let slot = self.claims.find_live(claim).filter(|_| self.tenant_panic().is_none())?;
         self.rejoin(slot);
+        if self.claims.live(slot)?.window.capacity() <= accounts::CHECKED_RECORDS_MAX {
+            self.check_accounts(slot);
+        }
         let share = self.claims.pool().share();
         let live = self.claims.live_mut(slot)?;
         live.compact(share, &mut self.groups);
@@ -342,6 +374,7 @@ impl GroupExecutor for Chains {
     #[inline]
     fn is_over_budget(&mut self) -> bool {
         self.read_ahead.is_enough(self.ready_records(), self.held)
+            || self.needs_eviction() && !self.is_unevictable
             || self.claims.is_over_budget(self.held, |live| bodies::is_active(live, &self.groups))
     }
 
@@ -368,12 +401,13 @@ impl GroupExecutor for Chains {
         Load {
             groups: self.groups.len() - self.empty_chains,
             open: self.turns.len(),
-            held: self.held,
+            held: Budget::new(self.held.records, self.held.bytes + self.reloaded_bytes),
         }
     }
 
     fn held(&self, claim: Claim) -> Option<Budget> {
-        Some(self.claims.live(self.claims.find_live(claim)?)?.held)
+        let live = self.claims.live(self.claims.find_live(claim)?)?;
+        Some(live.held.plus(Budget::new(0, live.reloaded_bytes)))
     }
 
     fn reload_max(&self, claim: Claim) -> Budget {

@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use super::Chains;
 use super::chain::State;
-use super::lag::{Choice, LagCheck, Reading, SAMPLE_SOON, is_member_slow};
+use super::lag::{Choice, Reading, SAMPLE_SOON, is_member_slow};
+use super::plan::tuning::FREED_MIN;
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
-use crate::types::{Budget, Claim};
+use crate::types::{Budget, Claim, Offset};
 
 /// While workers are busy, groups are isolated only if they hold this many records on average. A backlog of more
 /// groups delays none of them for another, and reading it twice would gain nothing.
@@ -35,27 +36,32 @@ impl Chains {
         let now = self.time.observe(now);
         // A few groups have a single record each.
         let few = SINGLES_MIN.min(self.claims.pool().budget().records / 2);
-        if self.held.records <= few.min((self.groups.len() - self.empty_chains) as u64)
+        let are_few = self.held.records <= few.min((self.groups.len() - self.empty_chains) as u64)
             && self.aside == 0
-            && self.tenants.is_none()
-        {
+            && self.tenants.is_none();
+        if are_few && self.held.bytes < FREED_MIN.of(self.usage().room) && self.loading.is_empty() {
             return None;
         }
-        let changes = self.finished + self.admissions + self.setbacks;
-        let LagCheck { not_before, due, changes: before } = self.lag_check;
-        if now < not_before {
-            return self.time.instant(if changes == before { due? } else { not_before });
+        if !self.lag_check.begin(self.changes(), now) {
+            return self.time.instant(self.lag_check.next_at(self.changes())?);
         }
-        let not_before = now.saturating_add(SAMPLE_SOON);
         let due = (0..self.claims.len()).flat_map(|slot| {
+            let eviction = self.evict_in_window(slot, false, now, &may_isolate);
+            if are_few {
+                self.claims.check_allowance(slot);
+                return [eviction, None, None];
+            }
             let tenants = self.check_tenants(slot, false, now, &may_isolate);
-            [tenants, self.check_claim(slot, false, now, &may_isolate)]
+            [eviction, tenants, self.check_claim(slot, false, now, &may_isolate)]
         });
-        let due = due.flatten().min().map(|due| due.max(not_before));
-        let has_changed = self.finished + self.admissions + self.setbacks != changes;
-        let due = if has_changed { Some(not_before) } else { due };
-        self.lag_check = LagCheck { not_before, due, changes };
-        self.divide_loans(now);
+        let due = due.flatten().min();
+        self.check_member(false, now);
+        // A turn becomes stuck by time alone, which lifts the limits for batches and large records.
+        let may_hang = self.turns.len() > 0
+            && (self.turn_records_max > 1 || self.held.bytes >= FREED_MIN.of(self.usage().room));
+        let due = due.into_iter().chain(self.lag_check.stuck_at(now).filter(|_| may_hang)).min();
+        self.lag_check.end(due, self.held.records, now);
+        let due = self.lag_check.next_at(self.changes());
         // The checks may have deferred credit.
         self.time.instant(due.into_iter().chain(self.claims.release_deferred(now)).min()?)
     }
@@ -76,6 +82,7 @@ impl Chains {
         }
         let is_slow = is_member_slow(self.finished - finished, now - since);
         for slot in 0..self.claims.len() {
+            self.evict_in_window(slot, true, now, &may_isolate);
             if is_slow {
                 self.check_tenants(slot, true, now, &may_isolate);
             }
@@ -88,7 +95,35 @@ impl Chains {
                 self.check_claim(slot, true, now, &may_isolate);
             }
         }
+        self.check_member(true, now);
+    }
+
+    fn check_member(&mut self, is_busy: bool, now: Nanos) {
         self.divide_loans(now);
+        self.evict_isolated(is_busy, now);
+        self.evict_reloaded(is_busy, now);
+        let is_asking =
+            |slot| self.claims.live(slot).is_some_and(|it| it.horizon.was_just_asked(now));
+        self.is_unevictable = self.needs_eviction() && !(0..self.claims.len()).any(is_asking);
+    }
+
+    /// Whether records of the claim have long waited for their payloads, because running turns fill the reload share.
+    pub(crate) fn has_blocked_reloads(&self, claim: Claim, now: Instant) -> bool {
+        let from =
+            self.reloads_blocked_since.and_then(|it| self.time.instant(it + TENANT_BLOCKED_AFTER));
+        from.is_some_and(|from| from <= now)
+            && self.claims.find_live(claim).is_some_and(|slot| {
+                self.loading.range((slot, Offset::ZERO)..(slot + 1, Offset::ZERO)).next().is_some()
+            })
+    }
+
+    /// Whether evicted groups take nothing that the claim's window lacks.
+    pub(super) fn lacks_only_bytes(&self, slot: u32) -> bool {
+        self.evicting.contains(&slot)
+            && self.claims.live(slot).is_some_and(|live| {
+                let records = Budget::new(live.ceiling(self.claims.pool()).records, u64::MAX);
+                !live.is_filled(3, records, self.claims.ranges_max())
+            })
     }
 
     /// Whether the claim is not read, because more groups lag than can be isolated.
@@ -192,27 +227,41 @@ impl Chains {
             live.monitor.has_room();
         }
         if live.monitor.due_at(is_full) <= now {
-            let room = if is_full { self.isolation_room(slot) } else { 0 };
-            self.sample(slot, room.max(SAMPLES_MIN) + 1, now);
+            let (mut long, held) = self.long_chains(slot)?;
+            let chains = long.iter().map(|(chain, _)| *chain);
+            let room = if is_full { self.isolation_room(slot, chains) } else { 0 };
+            long.truncate(room.max(SAMPLES_MIN) + 1);
+            self.sample(slot, long, now);
             if is_full {
-                self.isolate_lagging(slot, now, may_isolate);
+                self.isolate_lagging(slot, (held, room), now, may_isolate);
             }
         }
         let live = self.claims.live(slot)?;
         (is_full && live.monitor.needs_timer(live.changes())).then(|| live.monitor.due_at(true))
     }
 
-    fn sample(&mut self, slot: u32, count: usize, now: Nanos) {
+    /// The chains whose isolation would make room in the window, longest first, and the records that fill it.
+    fn long_chains(&self, slot: u32) -> Option<(Vec<(u32, u32)>, u64)> {
         let ranges_max = self.claims.ranges_max();
         let is_squeezed = self.claims.is_squeezed(slot);
-        let Some(live) = self.claims.live_mut(slot) else { return };
+        let live = self.claims.live(slot)?;
         // A cursor takes more of the progress than the hole of a single record. But it is no range, and its record
         // counts against the budget of the isolated groups.
         let frees_room = is_squeezed || live.window.ranges() >= ranges_max / 2;
         let least = if live.limit.is_unlimited() && frees_room { 1 } else { 2 };
-        let mut long: Vec<_> = live.chains(&self.groups).filter(|(_, len)| *len >= least).collect();
+        let (for_bytes, mut long, mut held) = (self.lacks_only_bytes(slot), Vec::new(), 0);
+        for (chain, len) in live.chains(&self.groups) {
+            if !for_bytes || !self.is_evicted(live, chain) {
+                held += u64::from(len);
+                long.extend((len >= least).then_some((chain, len)));
+            }
+        }
         long.sort_by_key(|(_, len)| Reverse(*len));
-        long.truncate(count);
+        Some((long, held))
+    }
+
+    fn sample(&mut self, slot: u32, long: Vec<(u32, u32)>, now: Nanos) {
+        let Some(live) = self.claims.live_mut(slot) else { return };
         let reading = |(chain, len)| Reading {
             chain,
             len,
@@ -228,10 +277,15 @@ impl Chains {
         }
     }
 
-    fn isolate_lagging(&mut self, slot: u32, now: Nanos, may_isolate: &dyn Fn(&Scope) -> bool) {
-        let room = self.isolation_room(slot);
+    fn isolate_lagging(
+        &mut self,
+        slot: u32,
+        (held, room): (u64, usize),
+        now: Nanos,
+        may_isolate: &dyn Fn(&Scope) -> bool,
+    ) {
         let Some(live) = self.claims.live_mut(slot) else { return };
-        let (mut monitor, held) = (std::mem::take(&mut live.monitor), live.main_held().records);
+        let mut monitor = std::mem::take(&mut live.monitor);
         let may_isolate = |chain| may_isolate(&self.scope_of(chain));
         let mut choice = monitor.choose(held, room, may_isolate);
         if let Some(live) =

@@ -1,11 +1,11 @@
 //! Divides the budget among the claims and the isolated groups.
 
+use super::plan::eviction::Usage;
+use super::plan::tuning::GROUP_MAX;
 use crate::types::Budget;
 
 /// A claim's reserve is this fraction of an equal share.
 const RESERVE_PARTS: u64 = 4;
-/// The most that one isolated group holds, without batches.
-const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
 /// An isolated group may hold at least this many batches, which limits their number.
 const GROUP_TURNS_MIN: u64 = 4;
 /// An isolated tenant gets as much of the budget as this many groups.
@@ -159,15 +159,23 @@ impl Pool {
         self.isolated
     }
 
-    /// How many more groups can be isolated, if their records have `record_bytes` each.
-    pub(super) fn isolation_room(&self, record_bytes: u64) -> u64 {
-        self.free_parts(record_bytes).max(2_u64.saturating_sub(self.isolated))
+    /// How many more groups can be isolated. One that runs needs room for its records of `record_bytes` each, and for
+    /// its batches. Those that are `stuck`, isolated or not yet, need only an entry.
+    pub(super) fn isolation_room(
+        &self,
+        record_bytes: u64,
+        member: Usage,
+        stuck: impl FnOnce() -> u64,
+    ) -> u64 {
+        let stuck = || stuck().saturating_add(self.tenants * TENANT_GROUPS_MIN);
+        self.free_parts(record_bytes, member, stuck).max(2_u64.saturating_sub(self.isolated))
     }
 
-    /// The same for tenants.
-    pub(super) fn tenant_room(&self, record_bytes: u64) -> usize {
-        (self.free_parts(record_bytes) / TENANT_GROUPS_MIN).max(2_u64.saturating_sub(self.tenants))
-            as usize
+    /// The same for tenants. While workers are idle, those that fill a window are stuck.
+    pub(super) fn tenant_room(&self, record_bytes: u64, member: Usage, is_busy: bool) -> usize {
+        let stuck = || if is_busy { self.isolated } else { u64::MAX };
+        let room = self.free_parts(record_bytes, member, stuck) / TENANT_GROUPS_MIN;
+        room.max(2_u64.saturating_sub(self.tenants)) as usize
     }
 
     pub(super) fn add_isolated(&mut self, groups: usize) {
@@ -208,15 +216,20 @@ impl Pool {
         self.isolated + self.tenants * TENANT_GROUPS
     }
 
-    fn free_parts(&self, record_bytes: u64) -> u64 {
+    fn free_parts(&self, record_bytes: u64, member: Usage, stuck: impl FnOnce() -> u64) -> u64 {
         // Without batches one record is enough, and such groups may take three quarters of the records.
+        let most = (self.budget.records - self.budget.records / 4).min(ISOLATED_MAX);
         let (records, group) = match self.turn_records_max {
-            1 => (self.budget.records - self.budget.records / 4, 1),
+            1 => (most, 1),
             batch => (self.budget.records / 2, GROUP_TURNS_MIN * batch),
         };
         let in_bytes = self.budget.bytes / 2 / record_bytes.max(1).saturating_mul(group);
-        let used = self.isolated + self.tenants * TENANT_GROUPS_MIN;
-        (records / group).min(in_bytes).min(ISOLATED_MAX).saturating_sub(used)
+        let mut parts = (records / group).min(in_bytes);
+        // The member is oversized if stuck groups cannot be evicted.
+        if parts < most && !member.is_oversized() {
+            parts = parts.saturating_add(stuck());
+        }
+        parts.min(most).saturating_sub(self.isolated + self.tenants * TENANT_GROUPS_MIN)
     }
 
     fn group_max(&self) -> Budget {
@@ -280,7 +293,14 @@ mod tests {
         let (mut pool, [charge]) = idle_claims();
         pool.add_isolated(50);
         assert_eq!((pool.per_group(), pool.ceiling(charge)), (both(1_000), both(50_000)));
-        assert_eq!([1, 500, 5_000].map(|bytes| pool.isolation_room(bytes)), [49_950, 50, 0]);
+        assert_eq!(
+            [1, 500, 5_000].map(|bytes| pool.isolation_room(
+                bytes,
+                Usage { held: 0, room: 100_000 },
+                || 0
+            )),
+            [49_950, 50, 0]
+        );
         pool.remove_isolated(50);
         assert_eq!(pool.ceiling(charge), both(100_000));
     }

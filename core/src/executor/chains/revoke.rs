@@ -32,6 +32,7 @@ impl Chains {
             }
         }
         self.claims.get_mut(slot).blocked_standalone.clear();
+        self.count_reloaded(slot);
         self.claims.divide_budget(false);
         open
     }
@@ -72,7 +73,9 @@ impl Chains {
         let it = self.claims.get_mut(slot);
         it.blocked_standalone.clear();
         if let Some(live) = it.live.take() {
-            self.held = self.held.minus(live.held);
+            self.held = self.held.minus_exact(live.held);
+            self.reloaded_bytes -= live.reloaded_bytes;
+            self.evicting.remove(&slot);
         }
         if sharing {
             self.claims.divide_budget(false);
@@ -100,7 +103,8 @@ impl Chains {
             State::Paced => free = it.until(),
             // The previous turn's start is unknown, but is not later than now.
             State::BackingOff => free = it.until().min(free_at(self.time.now(), self.interval)),
-            State::Lingering | State::Loading | State::Waiting => {}
+            State::Loading => self.end_load(chain),
+            State::Lingering | State::Waiting => {}
         }
         let it = self.groups.get(chain);
         if it.is_timed() && !it.is_blocked() {
@@ -131,8 +135,8 @@ impl Chains {
         (it.tail, it.len) = (tail, keep);
         loop {
             let gone = Budget::new(1, live.entries.clear(entry));
-            live.held = live.held.minus(gone);
-            self.held = self.held.minus(gone);
+            live.held = live.held.minus_exact(gone);
+            self.held = self.held.minus_exact(gone);
             if entry == last {
                 return;
             }
@@ -149,8 +153,8 @@ impl Chains {
             it.tail = tail;
             it.len -= 1;
             let gone = Budget::new(1, live.entries.clear(entry));
-            live.held = live.held.minus(gone);
-            self.held = self.held.minus(gone);
+            live.held = live.held.minus_exact(gone);
+            self.held = self.held.minus_exact(gone);
         }
     }
 }

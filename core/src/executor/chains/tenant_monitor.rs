@@ -91,12 +91,17 @@ impl Chains {
             return Vec::new();
         };
         let mut all = BTreeMap::<_, (u64, Vec<_>)>::new();
+        let (for_bytes, mut held) = (self.lacks_only_bytes(slot), live.main_held().records);
         for (chain, len) in live.chains(&self.groups).filter(|it| self.groups.get(it.0).has_key()) {
             let (records, chains) = all.entry(tenants.of(chain)).or_default();
-            *records += u64::from(len);
+            if for_bytes && self.is_evicted(live, chain) {
+                held -= u64::from(len);
+            } else {
+                *records += u64::from(len);
+            }
             chains.push(chain);
         }
-        let (held, room) = (live.main_held().records, self.tenant_room(slot));
+        let room = self.tenant_room(slot, is_busy);
         let least = (held / 32).clamp(2, if is_busy { RECORDS_MIN.1 } else { RECORDS_MIN.0 });
         // A wide backlog can also arrive a few groups at a time.
         let has_many = live.cursors.indexes().len() >= GROUPS_MIN;

@@ -167,6 +167,7 @@ impl Chains {
         };
         let head = live.entries.first(it.tail);
         let head = live.entries.get_mut(head);
+        head.set_retry();
         if counted {
             head.count_attempt();
         }

@@ -42,7 +42,8 @@ impl Chains {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
         let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else { return };
-        let (room, mut chains) = (self.isolation_room(slot), Vec::new());
+        let room = self.isolation_room(slot, live.chains(&self.groups).map(|(chain, _)| chain));
+        let mut chains = Vec::new();
         for (chain, len) in live.chains(&self.groups) {
             let it = self.groups.get(chain);
             if end <= live.window.offset(live.entries.first(it.tail)) {

@@ -177,9 +177,9 @@ impl Admission {
         self.wait_of_all().filter(|_| self.breaker.as_mut().is_some_and(|it| !it.admits(turn)))
     }
 
-    pub(super) fn defer(&mut self, turn: Turn, is_postponed: bool) {
+    pub(super) fn defer(&mut self, turn: Turn, wait: Wait, is_postponed: bool) {
         match &mut self.breaker {
-            Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn, is_postponed),
+            Some(breaker) if wait == Wait::Circuit => breaker.defer(turn, is_postponed),
             _ => self.paused_turns.push(turn),
         }
     }
@@ -385,7 +385,7 @@ mod tests {
         assert!(admission.set_paused(&partition, false));
         assert_eq!(admission.defers(&turn(1, "b")), None);
         assert_eq!(admission.defers(&turn(0, "a")), Some(Wait::GroupPaused));
-        admission.defer(turn(0, "a"), false);
+        admission.defer(turn(0, "a"), Wait::GroupPaused, false);
         assert_eq!([(); 2].map(|()| admission.take_deferred().len()), [1, 0]);
     }
 

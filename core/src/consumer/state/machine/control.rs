@@ -63,7 +63,7 @@ impl State {
 
     /// Returns the turn unless it must be deferred.
     #[inline]
-    pub(super) fn screen(&mut self, turn: Turn) -> Option<Turn> {
+    pub(super) fn screen(&mut self, mut turn: Turn) -> Option<Turn> {
         let Some(wait) = self.admission.defers(&turn) else { return Some(turn) };
         if self.admission.is_group_paused(turn.group()) {
             // Its backlog may fill the partition, which must be reported.
@@ -74,10 +74,12 @@ impl State {
         }
         if !turn.is_redriven() {
             self.executor.defer(turn.id());
+            // The executor may evict the records meanwhile.
+            turn = turn.without_payloads();
         }
         self.waits.keep(&turn, wait);
         let is_postponed = self.retries.is_postponed(&turn.scope());
-        self.admission.defer(turn, is_postponed);
+        self.admission.defer(turn, wait, is_postponed);
         None
     }
 

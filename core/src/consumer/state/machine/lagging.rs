@@ -158,6 +158,7 @@ impl State {
             && self.admission.postponed_until().is_none_or(|until| until <= now)
             && claim.is_some_and(|(claim, executor)| {
                 executor.is_blocked(claim, now)
+                    || executor.has_blocked_reloads(claim, now)
                     || executor.has_blocked_tenant(claim, now) && !self.is_nothing_due(claim, now)
             })
     }

@@ -17,6 +17,7 @@ mod ownership;
 mod parking;
 mod redrives;
 mod regrouped;
+mod reloads;
 mod results;
 mod seeks;
 mod selection;
@@ -126,6 +127,8 @@ pub(crate) struct State {
     commit_in_flight: Option<CommitFuture>,
     /// The membership waits for the executor to drop below its budget.
     reader_waits: bool,
+    /// The driver waits for room to reload payloads.
+    reloads_wait: bool,
     /// The partitions of all source logs. They are counted only with tenants.
     partitions_total: u64,
 }
@@ -204,6 +207,7 @@ impl State {
             drains: Vec::new(),
             commit_in_flight: None,
             reader_waits: false,
+            reloads_wait: false,
             partitions_total: 0,
             config,
         }
@@ -217,6 +221,9 @@ impl State {
         }
         if self.reader_waits && !self.is_over_budget() {
             (self.reader_waits, effects.wake_reader) = (false, true);
+        }
+        if self.reloads_wait && self.reloads_max() > 0 {
+            (self.reloads_wait, effects.wake_driver) = (false, true);
         }
         self.report_lag(effects);
         if self.config.options.tenant.is_some() {
@@ -251,10 +258,6 @@ impl State {
 
     pub(crate) const fn running(&mut self) -> &mut RunningTurns {
         &mut self.running
-    }
-
-    pub(crate) const fn reloads(&mut self) -> &mut Reloads {
-        &mut self.reloads
     }
 
     pub(crate) const fn seeks(&mut self) -> &mut Seeks {

@@ -97,7 +97,8 @@ impl State {
     /// How many records of their present average size fit the claim's share of the budget.
     fn capacity(&self, claim: Claim) -> u64 {
         let held = self.executor.held(claim).unwrap_or_else(|| self.executor.load().held);
-        let bytes_each = (held.bytes / held.records.max(1)).max(1);
+        let is_evicting = self.executor.extended().is_some_and(|it| it.is_evicting(claim));
+        let bytes_each = if is_evicting { 1 } else { (held.bytes / held.records.max(1)).max(1) };
         let fit = |budget: Budget| budget.records.min(budget.bytes / bytes_each);
         let share = fit(self.config.options.budget) / self.assignment.len() as u64;
         // Isolated groups and other partitions may have left it less.

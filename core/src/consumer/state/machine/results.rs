@@ -35,7 +35,9 @@ impl State {
         }
         let tenant =
             self.config.options.tenant.as_ref().and_then(|it| it.tenant_of(turn.group()).ok());
-        let Some(delay) = self.overload.delay(hash_of(&turn), tenant.as_ref()) else {
+        let Some(delay) =
+            self.overload.delay(hash_of(&turn), tenant.as_ref(), turn.attempt() > 1, now)
+        else {
             return Some(turn);
         };
         self.put_off(&turn, later(now, delay), now, effects);

@@ -4,15 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running};
-use crate::consumer::observe::observe;
 use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::retries::Retries;
 use crate::executor::{Completed, ExtendedExecutor, Next, Scope, Turn, TurnId, Verdict};
-use crate::log::Chunk;
 use crate::observe::TurnEnd;
-use crate::types::{Budget, Claim, GroupKey, Offset};
+use crate::types::{GroupKey, Offset};
 
 impl State {
     /// Takes turns until `started` has `room` of them. Returns true if no more can start now.
@@ -111,10 +109,7 @@ impl State {
                         return true;
                     }
                 }
-                Next::Load { claim, offset } => {
-                    self.reloads.request(claim, offset);
-                    effects.wake_driver = true;
-                }
+                Next::Load { claim, offset } => self.request_reload(claim, offset, effects),
                 Next::Commit(_) => self.commit_now(effects),
                 Next::Divert(turn) => {
                     // A redrive waits only for predecessors that have dead letters.
@@ -286,7 +281,7 @@ impl State {
         self.after_complete(completed, effects);
     }
 
-    fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
+    pub(super) fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
         self.dead_letters.note_turn_ended();
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
         self.failed_groups.note_change();
@@ -376,44 +371,5 @@ impl State {
     ) {
         self.add_waiting(scope.clone(), offset);
         self.failed_groups.set_failure(&scope, error, near_retry_limit);
-    }
-
-    /// Takes a reload request, and returns how much to read for it; `None` if an earlier read answered it.
-    pub(crate) fn begin_reload(&mut self, claim: Claim, offset: Offset) -> Option<Budget> {
-        self.reloads.take(claim, offset).then(|| self.executor.reload_max(claim))
-    }
-
-    /// Gives reloaded records to the executor.
-    pub(crate) fn reloaded(
-        &mut self,
-        claim: Claim,
-        mut chunk: Chunk,
-        now: Instant,
-        effects: &mut Effects,
-    ) {
-        let Some(admitted) = self.assignment.admitted(claim.partition) else { return };
-        // New records come only from the membership, which counts them against the credit.
-        chunk.records.retain(|stored| stored.offset < admitted);
-        chunk.next = chunk.next.min(admitted);
-        for stored in &chunk.records {
-            self.reloads.take(claim, stored.offset);
-        }
-        self.executor.admit(claim, chunk, now);
-        effects.wake_workers = true;
-    }
-
-    /// Skips a record that retention deleted before it could be reloaded.
-    pub(crate) fn skip_deleted(
-        &mut self,
-        claim: Claim,
-        offset: Offset,
-        now: Instant,
-        effects: &mut Effects,
-    ) {
-        observe(&self.config, claim, |events| events.skipped(offset, None, "removed from the log"));
-        self.retries.forget((claim, offset));
-        let completed = self.executor.gone(claim, offset, now);
-        self.after_complete(completed, effects);
-        effects.wake_workers = true;
     }
 }

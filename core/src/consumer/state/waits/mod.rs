@@ -38,6 +38,8 @@ impl Waits {
     /// [`apply`](Self::apply) must follow.
     pub(super) fn add(&mut self, scope: Scope, wait: Wait) {
         debug_assert!(matches!(wait.rules().means, Means::Hold { .. }), "{wait:?} is no hold");
+        // The key must not keep the buffer of an evicted record.
+        let scope = Scope { key: scope.key.as_ref().map(GroupKey::detached), ..scope };
         self.held.entry(wait).or_default().insert(scope);
     }
 

@@ -70,7 +70,7 @@ impl Cursors {
                 },
             );
             if let Some((from, stride)) = read {
-                return Need::Read(from, read_size(group.max(max), stride));
+                return Need::Read(from, read_size(group.limit(group.max(max)), stride));
             }
             need = Need::Waiting;
         }
@@ -81,7 +81,7 @@ impl Cursors {
     fn next_read_of_many(&self, max: Budget) -> Need {
         let Some(&(_, cursor, index)) = self.low.first() else { return Need::Nothing };
         let group = self.get(index);
-        let size = read_size(group.max(max), group.stride().saturating_mul(2));
+        let size = read_size(group.limit(group.max(max)), group.stride().saturating_mul(2));
         let size = if self.low.len() <= SIZED_MAX { size } else { READ_MAX };
         let near = Offset::new(cursor.get().saturating_sub(size.records / 2));
         let mut before = self.behind.range((near, 0)..(cursor, 0));

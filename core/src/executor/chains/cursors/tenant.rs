@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::{Cursors, Group};
 use crate::executor::chains::entries::NIL;
+use crate::executor::chains::plan::tuning::SHORT;
 use crate::executor::chains::timers::Nanos;
 use crate::types::{Budget, GroupKey, Offset, Progress, Ranges, TenantCursor};
 
@@ -196,7 +197,7 @@ impl Cursors {
         group.finished_below =
             part.ahead.back().map_or(Offset::ZERO, |it| it.1).max(group.finished_below);
         group.bytes = kept.bytes;
-        self.held = self.held.minus(before).plus(group.held());
+        self.held = self.held.minus_exact(before).plus(group.held());
         self.list(index);
     }
 
@@ -211,6 +212,13 @@ impl Cursors {
         part.is_full &= (part.max, part.bytes_max) == (max, bytes_max);
         (part.max, part.bytes_max) = (max, bytes_max);
         self.note_if_low(index);
+    }
+
+    /// Whether a tenant has ample room for records, in the budget and in the progress.
+    pub(in super::super) fn lacks_only_bytes(&self, index: u32) -> bool {
+        let (allowed, needed) = self.tenant_bytes(index);
+        let (held, max) = (self.held_by(index), self.get(index).max(self.max));
+        held.records < SHORT.of(max.records) && (needed as u64) < SHORT.of(allowed as u64)
     }
 
     pub(in super::super) fn loan(&self, index: u32) -> Loan {
@@ -261,7 +269,7 @@ impl Cursors {
             part.ahead.iter().for_each(|(from, to)| done.push(*from, *to));
             (group.bytes, part.is_full) = (group.bytes - bytes, false);
         }
-        self.held = self.held.minus(before).plus(group.held());
+        self.held = self.held.minus_exact(before).plus(group.held());
         self.note_if_low(index);
         (self.cursor(index), Arc::new(done))
     }
@@ -308,10 +316,17 @@ impl Group {
     /// A tenant always takes its first unfinished record.
     pub(super) fn tenant_refuses(&mut self, offset: Offset) -> bool {
         let (held, bytes) = (self.held(), self.bytes_needed(Some(offset)));
+        let Some(max) = self.tenant.as_ref().map(|part| self.limit(part.max)) else { return false };
         let has_earlier = self.unfinished.front().is_some_and(|first| *first < offset);
         let Some(part) = &mut self.tenant else { return false };
-        part.is_full = has_earlier && (part.max.minus(held).is_spent() || bytes > part.bytes_max);
+        part.is_full = has_earlier && (max.minus(held).is_spent() || bytes > part.bytes_max);
         part.is_full
+    }
+
+    pub(super) fn forget_refusal(&mut self) {
+        if let Some(part) = &mut self.tenant {
+            part.is_full = false;
+        }
     }
 
     /// Returns the distance between the tenant's records.
@@ -339,7 +354,7 @@ impl Group {
             0
         } else if part.is_full
             || is_over(self.held().records, part.max.records)
-            || is_over(self.bytes, part.max.bytes)
+            || is_over(self.bytes, self.limit(part.max).bytes)
             || is_over(self.bytes_needed(None) as u64, part.bytes_max as u64)
         {
             4

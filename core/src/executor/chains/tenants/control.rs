@@ -113,11 +113,7 @@ impl Chains {
         if let Some(chain) = chain {
             tenants.forget_failure(chain);
         }
-        if let Some(outage) = &mut tenants.outage
-            && tenants.probed.take() == Some(id)
-        {
-            outage.started(tenants.queue.len(), tenants.now);
-        }
+        tenants.count_shared_probe(id);
         let tenant = &mut tenants.all[id as usize];
         tenant.share.started(tenants.now);
         tenant.circuit.started(tenants.now);

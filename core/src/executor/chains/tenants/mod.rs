@@ -7,6 +7,7 @@
 
 mod control;
 mod failures;
+mod loads;
 mod outage;
 mod share;
 
@@ -14,7 +15,7 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use self::outage::Outage;
 use self::share::{Allotment, Share, Usage};
-use super::chain::ChainTable;
+use super::chain::{ChainTable, State};
 use super::entries::NIL;
 use super::ready::{Ready, Work};
 use super::timers::Nanos;
@@ -86,6 +87,9 @@ struct Tenant {
     /// breaker is open.
     failed_in_log: HashSet<u64>,
     ready: Ready,
+    /// The chain for whose [payload](loads) it waits, and the one that has got it and is next.
+    awaited: Option<u32>,
+    loaded: Option<u32>,
     /// Turns of the redrive executor that wait for its limits.
     redrives: VecDeque<Turn>,
     /// By partition slot, ascending: none of its records at or above this offset is finished.
@@ -293,8 +297,13 @@ impl Tenants {
         if rank != PROBING {
             self.floor = self.floor.max(rank);
         }
-        let Tenant { ready, circuit, .. } = &mut self.all[id as usize];
-        let chain = if circuit.is_open() && circuit.gives_up_until() <= self.now {
+        let Tenant { ready, circuit, loaded, .. } = &mut self.all[id as usize];
+        let is_ready =
+            |it: &u32| self.of_chain[*it as usize] == id && groups.get(*it).state == State::Ready;
+        let chain = if let Some(chain) = loaded.take().filter(is_ready) {
+            ready.remove(groups, chain, groups.get(chain).len);
+            Some(chain)
+        } else if circuit.is_open() && circuit.gives_up_until() <= self.now {
             ready.pop_probe(groups, circuit.probes_oldest(), |chain| self.failed.contains(&chain))
         } else {
             ready.restore_failed(groups);
@@ -320,6 +329,15 @@ impl Tenants {
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
         self.timers.first().map(|(at, _)| *at).into_iter().chain(self.next_shared_probe()).min()
+    }
+
+    /// The tenant uses the chain that was last taken out.
+    fn count_shared_probe(&mut self, id: u32) {
+        if let Some(outage) = &mut self.outage
+            && self.probed.take() == Some(id)
+        {
+            outage.started(self.queue.len(), self.now);
+        }
     }
 
     /// Until when tenants wait for a shared probe, if any do.
@@ -368,7 +386,11 @@ impl Tenants {
             .cap
             .as_ref()
             .is_some_and(|(name, turns)| share.running() >= *turns && *name == tenant.name);
-        if *is_paused || is_capped || share.running() >= share.turns_max(self.concurrency) {
+        if *is_paused
+            || is_capped
+            || tenant.awaited.is_some()
+            || share.running() >= share.turns_max(self.concurrency)
+        {
             return Nanos::MAX;
         }
         share.not_before().max(circuit.not_before(ready.has_untried())).max(*postponed_until)
@@ -439,7 +461,9 @@ impl Tenants {
 impl Tenant {
     /// Whether it needs a shared probe in an outage. Until it is known to be down, its new groups do not.
     fn shares_probes(&self) -> bool {
-        self.circuit.awaits_probe() && !(self.circuit.is_weak() && self.ready.has_untried())
+        self.circuit.awaits_probe()
+            && self.loaded.is_none()
+            && !(self.circuit.is_weak() && self.ready.has_untried())
     }
 
     fn has_work(&self) -> bool {

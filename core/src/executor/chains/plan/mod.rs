@@ -1,0 +1,4 @@
+//! Decides how memory is divided.
+
+pub(super) mod eviction;
+pub(super) mod tuning;

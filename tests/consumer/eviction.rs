@@ -1,0 +1,210 @@
+//! Stuck keys leave their payloads in the log when bytes are short, and get them back when they are due.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use procession::{
+    Budget, CircuitBreaker, CleanupPolicy, ConsumerBuilder, Error, ErrorKind, Failure, Handle,
+    Letters, Log, Offset, OutOfRange, Partition, Policy, Retry, Runtime, Turn, Warning,
+};
+use procession_memory::{MemoryLog, MemoryStore};
+
+use crate::common::{long_back_off, ms, run_during};
+use crate::support::hooked::Hooked;
+use crate::support::metered::Metered;
+use crate::support::{Virtual, fill};
+
+/// It holds 64 records.
+const BUDGET: Budget = Budget::new(100_000, 1 << 20);
+const STUCK: usize = 300;
+
+fn payload(offset: usize) -> String {
+    format!("{offset:8}").repeat(2_048)
+}
+
+/// One record of each stuck key, then one of a healthy key.
+fn records() -> impl Iterator<Item = (String, String)> {
+    let keys = (0..STUCK).map(|n| format!("stuck/{n}")).chain(["healthy/0".to_owned()]);
+    keys.enumerate().map(|(offset, key)| (key, payload(offset)))
+}
+
+struct Site {
+    world: Virtual,
+    log: MemoryLog,
+    warnings: Arc<Mutex<Vec<Warning>>>,
+    /// The attempt number of each turn, by offset.
+    attempts: RefCell<BTreeMap<usize, Vec<u32>>>,
+}
+
+impl Site {
+    fn new() -> Self {
+        let world = Virtual::new();
+        let clock = world.clone();
+        let log = MemoryLog::builder().partitions(1).clock(move || clock.wall()).build().unwrap();
+        world.block_on(fill(log.clone(), records()));
+        Self { world, log, warnings: Arc::default(), attempts: RefCell::default() }
+    }
+
+    fn builder(&self, log: impl Log + 'static) -> ConsumerBuilder {
+        let warnings = Arc::clone(&self.warnings);
+        ConsumerBuilder::new("test", log, MemoryStore::new())
+            .runtime(self.world.clone())
+            .workers(1)
+            .budget(BUDGET)
+            .on_warning(move |warning| warnings.lock().unwrap().push(warning.clone()))
+    }
+
+    /// Checks the payload, and returns whether the key is a stuck one.
+    fn begin(&self, turn: &Turn) -> bool {
+        let offset = turn.offset().get() as usize;
+        assert!(turn.payload() == payload(offset).as_bytes(), "at offset {offset}");
+        self.attempts.borrow_mut().entry(offset).or_default().push(turn.attempt());
+        offset < STUCK
+    }
+
+    fn fail_once(&self, turn: &Turn) -> Result<(), Failure> {
+        if self.begin(turn) && turn.attempt() == 1 { Err(long_back_off()) } else { Ok(()) }
+    }
+
+    fn has_healthy_run(&self) -> bool {
+        self.attempts.borrow().contains_key(&STUCK)
+    }
+
+    fn count(&self, matches: fn(&Warning) -> bool) -> usize {
+        self.warnings.lock().unwrap().iter().filter(|it| matches(it)).count()
+    }
+}
+
+#[test]
+fn a_reloaded_record_is_retried_parked_and_redriven_with_its_own_bytes_and_attempts() {
+    let (site, parked) = (Site::new(), MemoryLog::new(1));
+    let builder = site.builder(site.log.clone()).on_exhausted(Policy::park(parked.clone()));
+    let handler = async |turn: Turn| match site.begin(&turn) && !turn.is_redriven() {
+        true => Err(long_back_off()),
+        false => Ok(()),
+    };
+    let summary = run_during(&site.world, builder, handler, async |handle: &Handle| {
+        site.world.sleep(ms(1_000)).await;
+        assert!(site.has_healthy_run());
+        assert_eq!(handle.health().problems, []);
+        assert_eq!(handle.load().held.records, STUCK as u64);
+        site.world.sleep(ms(8 * 600_000)).await;
+        assert_eq!(Letters::new(parked).redrive_all().await.unwrap(), STUCK as u64);
+        site.world.sleep(ms(10_000)).await;
+    });
+    assert_eq!(summary.records_parked, STUCK as u64);
+    for attempts in site.attempts.borrow().values().take(STUCK) {
+        assert_eq!(attempts, &[1, 2, 3, 4, 5, 6, 7, 8, 1]);
+    }
+}
+
+#[test]
+fn records_that_the_log_may_remove_keep_their_payloads() {
+    let (mut compacted, mut expiring) = (CleanupPolicy::default(), CleanupPolicy::default());
+    (compacted.compacts, expiring.retain_for) = (true, Some(ms(100_000)));
+    for policy in [compacted, expiring] {
+        let site = Site::new();
+        site.world.block(ms(80_000));
+        let builder = site.builder(Hooked::new(site.log.clone()).with_cleanup_policy(policy));
+        let handler = async |turn: Turn| site.fail_once(&turn);
+        let summary = run_during(&site.world, builder, handler, async |handle: &Handle| {
+            site.world.sleep(ms(70_000)).await;
+            assert_eq!(handle.load().held.records, 64);
+            assert_ne!(handle.health().problems, []);
+            site.log.trim(Partition::new(0), Offset::new(64)).unwrap();
+            site.world.sleep(ms(600_000)).await;
+        });
+        assert_eq!(summary.records_done, 64);
+    }
+}
+
+#[test]
+fn retention_that_reaches_an_evicted_record_is_announced_and_follows_out_of_range() {
+    for out_of_range in [OutOfRange::Fail, OutOfRange::Earliest] {
+        let (site, mut policy) = (Site::new(), CleanupPolicy::default());
+        policy.retain_for = Some(ms(400_000));
+        let log = Hooked::new(site.log.clone()).with_cleanup_policy(policy);
+        let builder = site.builder(log).out_of_range(out_of_range).until_end();
+        let trim = async {
+            site.world.sleep(ms(400_000)).await;
+            assert_eq!(site.count(|it| matches!(it, Warning::RetentionNear { .. })), 1);
+            site.log.trim(Partition::new(0), Offset::new(3)).unwrap();
+        };
+        let run = builder.run_local(async |turn: Turn| site.fail_once(&turn));
+        let (result, ()) = site.world.block_on(futures::future::join(run, trim));
+        if out_of_range == OutOfRange::Fail {
+            assert_eq!(result.unwrap_err().kind(), ErrorKind::Trimmed);
+        } else {
+            assert_eq!(result.unwrap().records_done, STUCK as u64 + 1 - 3);
+            assert_eq!(site.count(|it| matches!(it, Warning::Skipped { .. })), 3);
+        }
+    }
+}
+
+#[test]
+fn a_reload_waits_for_a_log_that_is_unavailable() {
+    let (site, is_down) = (Site::new(), Arc::new(AtomicBool::new(false)));
+    let flag = Arc::clone(&is_down);
+    let log = Hooked::new(site.log.clone()).on_read(move |log, wants, max| async move {
+        if flag.load(Ordering::SeqCst) && wants[0].from.get() < STUCK as u64 {
+            return Err(Error::new(ErrorKind::Unavailable, "read"));
+        }
+        log.read(&wants, max).await
+    });
+    let handler = async |turn: Turn| site.fail_once(&turn);
+    let summary = run_during(&site.world, site.builder(log), handler, async |_: &Handle| {
+        for (wait, fails) in [(590_000, true), (60_000, false), (5_000, false)] {
+            site.world.sleep(ms(wait)).await;
+            is_down.store(fails, Ordering::SeqCst);
+        }
+    });
+    assert_eq!(summary.records_done, STUCK as u64 + 1);
+    assert_eq!(site.count(|it| matches!(it, Warning::CatchUpWaits { .. })), 1);
+}
+
+#[test]
+fn retries_that_hang_fill_only_their_share_and_are_reported() {
+    let site = Site::new();
+    let handler = async |turn: Turn| match turn.attempt() {
+        1 => site.fail_once(&turn),
+        _ => pending().await,
+    };
+    run_during(&site.world, site.builder(site.log.clone()), handler, async |handle: &Handle| {
+        site.world.sleep(ms(670_000)).await;
+        assert!(handle.load().held.bytes < BUDGET.bytes * 3 / 2, "{:?}", handle.load());
+        assert!(format!("{:?}", handle.health()).contains("PartitionsBlocked"));
+        fill(site.log.clone(), [("healthy/1".to_owned(), payload(STUCK + 1))]).await;
+        site.world.sleep(ms(10)).await;
+        assert!(site.attempts.borrow().contains_key(&(STUCK + 1)));
+    });
+}
+
+#[test]
+fn an_outage_reads_few_records_for_each_probe() {
+    for has_tenants in [false, true] {
+        let (site, log, turns) = (Site::new(), Metered::new(1), Cell::new(0));
+        site.world.block_on(fill(log.clone(), records()));
+        let mut builder = site
+            .builder(log.clone())
+            .retry(Retry::unlimited())
+            .circuit_breaker(CircuitBreaker::default());
+        if has_tenants {
+            builder = builder.tenant("one", |_| Some("all".into()));
+        }
+        let handler = async |turn: Turn| {
+            site.begin(&turn);
+            turns.set(turns.get() + 1);
+            if site.world.elapsed() < ms(120_000) {
+                Err(Failure::unavailable("down"))
+            } else {
+                Ok(())
+            }
+        };
+        let summary = site.world.block_on(builder.until_end().run_local(handler)).unwrap();
+        assert_eq!(summary.records_done, STUCK as u64 + 1);
+        assert!(log.records() <= 4 * turns.get(), "{} for {turns:?}, {has_tenants}", log.records());
+    }
+}
