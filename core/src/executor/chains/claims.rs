@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::live_claim::LiveClaim;
-use super::pool::Pool;
+use super::plan::pool::Pool;
+use super::plan::tuning::SHORT;
 use super::timers::Nanos;
 use crate::types::{Budget, Claim, PartitionId};
 
@@ -136,7 +137,7 @@ impl Claims {
     pub(super) fn is_squeezed(&self, slot: u32) -> bool {
         self.live(slot).is_some_and(|live| {
             live.stall(self.ranges_max).is_some()
-                && live.ceiling(&self.pool).records < self.pool.share().records / 4 * 3
+                && live.ceiling(&self.pool).records < SHORT.of(self.pool.share().records)
         })
     }
 

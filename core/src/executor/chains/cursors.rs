@@ -15,7 +15,7 @@ mod tenant;
 mod tests;
 
 pub(super) use reads::Need;
-pub(super) use tenant::{KeptRecords, Loan, NewTenant, Stuck};
+pub(super) use tenant::{KeptRecords, NewTenant};
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

@@ -144,8 +144,8 @@ impl Chains {
     ) {
         let Some(live) = self.claims.live(slot) else { return };
         let usage = live.cursors.usage(index);
-        let must_read =
-            live.cursors.is_tenant(index) && self.must_tenant_read(slot, index, is_busy, now);
+        let must_read = live.cursors.is_tenant(index)
+            && self.observe_tenant(slot, index, is_busy, now).is_some_and(|it| it.must_read());
         if must_read && usage.is_short() || is_short && usage.is_oversized() {
             let chains =
                 self.chains_of_tenant(slot, index).into_iter().chain(live.cursors.chain(index));

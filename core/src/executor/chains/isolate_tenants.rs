@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::Chains;
 use super::cursors::{KeptRecords, NewTenant};
 use super::live_claim::LiveClaim;
+use super::plan::tuning::REWIND_MARGIN;
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
 use crate::types::{Budget, GroupKey, Offset, Progress, Ranges, TenantRule};
@@ -198,9 +199,8 @@ impl Chains {
     /// Leaves the records that a tenant may no longer hold in the log.
     fn truncate_tenant(&mut self, slot: u32, index: u32, max: Budget, now: Nanos) {
         let Some(live) = self.claims.live(slot) else { return };
-        // The margin spares the work when only a few more groups are isolated.
         let max = live.cursors.limit(index, max.each(live.cursors.loan(index).granted, u64::max));
-        let margin = max.each(max, |max, _| max / 4 + 1);
+        let margin = max.each(max, |max, _| REWIND_MARGIN.of(max) + 1);
         if max.plus(margin).minus(live.cursors.held_by(index)).is_spent() {
             self.rewind_tenant((slot, index), max, Offset::ZERO, now);
         }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::chain::{Chain, ChainTable};
 use super::cursors::Cursors;
 use super::entries::{Entries, Entry, NIL};
-use super::lag::LagMonitor;
 use super::plan::eviction::{Horizon, WindowSearch};
-use super::pool::Pool;
+use super::plan::lag::LagMonitor;
+use super::plan::pool::Pool;
+use super::plan::tenants::FullChecks;
 use super::progress_limit::ProgressLimit;
 use super::ready::Queue;
 use super::timers::Nanos;
@@ -33,8 +34,7 @@ pub(super) struct LiveClaim {
     pub(super) horizon: Horizon,
     /// Its part of the executor's total.
     pub(super) reloaded_bytes: u64,
-    /// How many consecutive checks for tenants to isolate have found it full.
-    pub(super) full_checks: u32,
+    pub(super) full_checks: FullChecks,
     /// Since when groups that cannot be isolated fill it.
     pub(super) blocked_since: Option<Nanos>,
     /// Its ready chains wait for their tenants, while workers are idle.
@@ -128,7 +128,7 @@ impl LiveClaim {
             search: WindowSearch::default(),
             horizon: Horizon::default(),
             reloaded_bytes: 0,
-            full_checks: 0,
+            full_checks: FullChecks::default(),
             blocked_since: None,
             is_throttled: false,
             cursors_end: isolated.as_ref().map_or(Offset::ZERO, |_| progress.end()),

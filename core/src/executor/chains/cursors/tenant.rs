@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use super::{Cursors, Group};
 use crate::executor::chains::entries::NIL;
-use crate::executor::chains::plan::tuning::SHORT;
+use crate::executor::chains::plan::loans::Loan;
+use crate::executor::chains::plan::tuning::{LAST_SPLIT_FREES, SHORT, SPLIT_FREES};
 use crate::executor::chains::timers::Nanos;
 use crate::types::{Budget, GroupKey, Offset, Progress, Ranges, TenantCursor};
 
@@ -32,25 +33,6 @@ pub(super) struct TenantPart {
     /// It has refused a record, and has finished none since.
     is_full: bool,
     loan: Loan,
-}
-
-/// The room that a tenant wants and has instead of an equal part, if that is more.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Loan {
-    pub(in super::super) wanted: Budget,
-    pub(in super::super) granted: Budget,
-    /// Its circuit breaker is open or it is postponed, so more records are less likely to help.
-    pub(in super::super) is_down: bool,
-    pub(in super::super) stuck: Option<Stuck>,
-}
-
-/// None of a tenant's records could run, and it could get no more. That lasts until its cursor passes this one,
-/// because the retries of its stuck records make no room. A smaller loan moves the cursor back; then it also ends when
-/// a record finishes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) struct Stuck {
-    pub(in super::super) since: Nanos,
-    pub(in super::super) cursor: Offset,
 }
 
 /// The records of a tenant that stay in memory.
@@ -348,8 +330,8 @@ impl Group {
     /// Some of a tenant's records may be stuck, so it is read as soon as a quarter of its room is free, or a
     /// sixteenth of a loan.
     pub(super) fn tenant_quarters(&self, part: &TenantPart) -> u64 {
-        let parts = if part.loan.wanted == Budget::ZERO { 4 } else { 16 };
-        let is_over = |used: u64, max: u64| used > max - max / parts;
+        let free = if part.loan.wanted == Budget::ZERO { SPLIT_FREES } else { LAST_SPLIT_FREES };
+        let is_over = |used: u64, max: u64| used > free.rest_of(max);
         if self.unfinished.front().is_none_or(|first| self.cursor <= *first) {
             0
         } else if part.is_full

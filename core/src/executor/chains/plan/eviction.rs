@@ -15,6 +15,11 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    #[inline]
+    pub(crate) const fn is_small(self) -> bool {
+        self.held < FREED_MIN.of(self.room)
+    }
+
     pub(crate) const fn is_short(self) -> bool {
         self.held >= SHORT.of(self.room)
     }

@@ -1,28 +1,19 @@
 //! Divides the budget among the claims and the isolated groups.
 
-use super::plan::eviction::Usage;
-use super::plan::tuning::GROUP_MAX;
+use super::eviction::Usage;
+use super::tuning::{
+    CLAIM_RESERVE, CREDIT_GROWTH, CREDIT_STEP_MAX, CURSORS_MIN, EARLY_REFILL_TURNS, GROUP_MAX,
+    GROUP_TURNS_MIN, ISOLATED_FLOOR, ISOLATED_MAX, ISOLATED_SHARE, LEFT_FREE, NEVER_ISOLATED,
+    READ_LOAN, TENANT_GROUPS, TENANT_GROUPS_MIN, WINDOW_FLOOR,
+};
 use crate::types::Budget;
-
-/// A claim's reserve is this fraction of an equal share.
-const RESERVE_PARTS: u64 = 4;
-/// An isolated group may hold at least this many batches, which limits their number.
-const GROUP_TURNS_MIN: u64 = 4;
-/// An isolated tenant gets as much of the budget as this many groups.
-const TENANT_GROUPS: u64 = 16;
-/// Its part can shrink to one record, so in the limit on their number it counts as this many.
-const TENANT_GROUPS_MIN: u64 = 2;
-/// A tenant that waits for reads borrows up to this fraction of the budget.
-const READ_LOAN_PARTS: u64 = 256;
-/// The most isolated groups, whatever the budget. Their cursors fit one request to a shared file log.
-const ISOLATED_MAX: u64 = 200_000;
 
 /// The budget, and how much of it is in use.
 ///
 /// Credit cannot be taken back, so a claim is *charged* for what it holds and what it may still receive. If the
 /// pool lends, a claim gets credit in steps of at most half a share, so an idle one is charged little.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     budget: Budget,
     lends: bool,
     turn_records_max: u64,
@@ -40,7 +31,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(budget: Budget, lends: bool, turn_records_max: u32) -> Self {
+    pub(crate) fn new(budget: Budget, lends: bool, turn_records_max: u32) -> Self {
         Self {
             budget,
             lends,
@@ -56,57 +47,61 @@ impl Pool {
         }
     }
 
-    pub(super) const fn budget(&self) -> Budget {
+    pub(crate) const fn budget(&self) -> Budget {
         self.budget
     }
 
     /// An equal share of the budget.
-    pub(super) const fn share(&self) -> Budget {
+    pub(crate) const fn share(&self) -> Budget {
         self.share
     }
 
     /// A claim joins or leaves. This clears all charges, so the caller must charge each claim again.
-    pub(super) fn divide(&mut self, joins: bool) {
+    pub(crate) fn divide(&mut self, joins: bool) {
         self.claims = if joins { self.claims + 1 } else { self.claims - 1 };
         self.share = part(self.budget, self.claims);
         self.charged = Budget::ZERO;
     }
 
     /// Replaces a claim's charge with what it uses now, or with its reserve if that is more.
-    pub(super) fn charge(&mut self, charge: &mut Budget, used: Budget) {
-        let new = used.each(part(self.share, RESERVE_PARTS), u64::max);
+    pub(crate) fn charge(&mut self, charge: &mut Budget, used: Budget) {
+        let new = used.each(CLAIM_RESERVE.part_of(self.share), u64::max);
         self.charged = self.charged.minus(*charge).plus(new);
         *charge = new;
     }
 
     /// The most that the claim with this charge can get now. Above an equal share it gets three quarters of what
     /// is free, so claims that compete for it end up with equal parts.
-    pub(super) fn ceiling(&self, charge: Budget) -> Budget {
+    pub(crate) fn ceiling(&self, charge: Budget) -> Budget {
         if !self.lends {
             return self.share;
         }
         let free = self.budget.minus(self.reserved).minus(self.charged.minus(charge));
         free.each(self.share, |free, share| {
-            free.min(share).max(free - free / 4).max(share / RESERVE_PARTS).max(1)
+            free.min(share).max(LEFT_FREE.rest_of(free)).max(CLAIM_RESERVE.of(share)).max(1)
         })
     }
 
     /// What a claim may hold. It gets more than an equal share only while it has nothing ready to run.
-    pub(super) fn allowance(&self, charge: Budget, held: Budget, is_starved: bool) -> Budget {
+    pub(crate) fn allowance(&self, charge: Budget, held: Budget, is_starved: bool) -> Budget {
         let ceiling = self.ceiling(charge);
         if !self.lends || self.claims <= 1 {
             return ceiling;
         }
         let ceiling = if is_starved { ceiling } else { ceiling.each(self.share, u64::min) };
-        let step = |held: u64, share: u64| held.saturating_mul(3).min(share.div_ceil(2));
+        let step = |held: u64, share: u64| {
+            held.saturating_mul(CREDIT_GROWTH).min(CREDIT_STEP_MAX.ceil_of(share))
+        };
         let wanted = held.plus(held.each(self.share, step));
-        wanted.each(part(self.share, RESERVE_PARTS), u64::max).each(ceiling, u64::min)
+        wanted.each(CLAIM_RESERVE.part_of(self.share), u64::max).each(ceiling, u64::min)
     }
 
     /// An isolated group is read when it holds at most this many quarters of what it may. They must cover its running
     /// turn and the next.
-    pub(super) const fn refill_quarters(&self) -> u64 {
-        if self.turn_records_max > 1 && self.per_group.records < 8 * self.turn_records_max {
+    pub(crate) const fn refill_quarters(&self) -> u64 {
+        if self.turn_records_max > 1
+            && self.per_group.records < EARLY_REFILL_TURNS * self.turn_records_max
+        {
             2
         } else {
             1
@@ -114,12 +109,12 @@ impl Pool {
     }
 
     /// What each isolated group may hold. With the tenants they get half of the budget, or one record each.
-    pub(super) const fn per_group(&self) -> Budget {
+    pub(crate) const fn per_group(&self) -> Budget {
         self.per_group
     }
 
     /// What each isolated tenant may hold, once there are this many `more`.
-    pub(super) fn per_tenant_with(&self, more: usize) -> Budget {
+    pub(crate) fn per_tenant_with(&self, more: usize) -> Budget {
         let (parts, whole) = (self.parts() + more as u64 * TENANT_GROUPS, self.for_isolated());
         let whole = whole.each(whole, |all, _| all.saturating_mul(TENANT_GROUPS));
         part(whole, parts).each(self.group_max(), u64::min)
@@ -127,17 +122,17 @@ impl Pool {
 
     /// What isolated tenants may borrow, while the windows hold this much. The isolated groups and tenants keep an
     /// eighth of the budget, or one record of `record_bytes` each.
-    pub(super) fn lendable(&self, in_windows: Budget, record_bytes: u64) -> Budget {
+    pub(crate) fn lendable(&self, in_windows: Budget, record_bytes: u64) -> Budget {
         let cursors = self.isolated + self.tenants;
-        let kept =
-            Budget::new(cursors, cursors * record_bytes).each(part(self.budget, 8), u64::max);
+        let kept = Budget::new(cursors, cursors * record_bytes)
+            .each(ISOLATED_FLOOR.part_of(self.budget), u64::max);
         self.budget.minus(in_windows.each(self.for_windows(), u64::max)).minus(kept)
     }
 
     /// What a tenant with this loan asks for if it runs out of records between two reads: twice its room, up to a small
     /// part of the budget. Beside many isolated groups, an equal part is only a few records.
-    pub(super) fn loan_for_reads(&self, granted: Budget) -> Budget {
-        let (equal, most) = (self.per_tenant_with(0), part(self.budget, READ_LOAN_PARTS));
+    pub(crate) fn loan_for_reads(&self, granted: Budget) -> Budget {
+        let (equal, most) = (self.per_tenant_with(0), READ_LOAN.part_of(self.budget));
         if most.minus(equal) == Budget::ZERO {
             return Budget::ZERO;
         }
@@ -145,53 +140,53 @@ impl Pool {
         room.plus(room).each(most, u64::min)
     }
 
-    pub(super) const fn lent(&self) -> Budget {
+    pub(crate) const fn lent(&self) -> Budget {
         self.lent
     }
 
-    pub(super) fn set_lent(&mut self, lent: Budget) {
+    pub(crate) fn set_lent(&mut self, lent: Budget) {
         self.lent = lent;
         self.set_isolated(self.isolated, self.tenants);
     }
 
     /// The number of isolated groups.
-    pub(super) const fn isolated(&self) -> u64 {
+    pub(crate) const fn isolated(&self) -> u64 {
         self.isolated
     }
 
     /// How many more groups can be isolated. One that runs needs room for its records of `record_bytes` each, and for
     /// its batches. Those that are `stuck`, isolated or not yet, need only an entry.
-    pub(super) fn isolation_room(
+    pub(crate) fn isolation_room(
         &self,
         record_bytes: u64,
         member: Usage,
         stuck: impl FnOnce() -> u64,
     ) -> u64 {
         let stuck = || stuck().saturating_add(self.tenants * TENANT_GROUPS_MIN);
-        self.free_parts(record_bytes, member, stuck).max(2_u64.saturating_sub(self.isolated))
+        self.free_parts(record_bytes, member, stuck).max(CURSORS_MIN.saturating_sub(self.isolated))
     }
 
     /// The same for tenants. While workers are idle, those that fill a window are stuck.
-    pub(super) fn tenant_room(&self, record_bytes: u64, member: Usage, is_busy: bool) -> usize {
+    pub(crate) fn tenant_room(&self, record_bytes: u64, member: Usage, is_busy: bool) -> usize {
         let stuck = || if is_busy { self.isolated } else { u64::MAX };
         let room = self.free_parts(record_bytes, member, stuck) / TENANT_GROUPS_MIN;
-        room.max(2_u64.saturating_sub(self.tenants)) as usize
+        room.max(CURSORS_MIN.saturating_sub(self.tenants)) as usize
     }
 
-    pub(super) fn add_isolated(&mut self, groups: usize) {
+    pub(crate) fn add_isolated(&mut self, groups: usize) {
         self.set_isolated(self.isolated + groups as u64, self.tenants);
     }
 
-    pub(super) fn remove_isolated(&mut self, groups: usize) {
+    pub(crate) fn remove_isolated(&mut self, groups: usize) {
         self.set_isolated(self.isolated - groups as u64, self.tenants);
     }
 
-    pub(super) fn add_tenants(&mut self, tenants: usize) {
+    pub(crate) fn add_tenants(&mut self, tenants: usize) {
         self.set_isolated(self.isolated, self.tenants + tenants as u64);
     }
 
-    pub(super) fn remove_tenant(&mut self, lent: Budget) {
-        self.lent = self.lent.minus(lent);
+    pub(crate) fn remove_tenant(&mut self, lent: Budget) {
+        self.lent = self.lent.minus_exact(lent);
         self.set_isolated(self.isolated, self.tenants - 1);
     }
 
@@ -204,12 +199,15 @@ impl Pool {
 
     /// What the isolated groups and tenants divide, without the loans.
     fn for_isolated(&self) -> Budget {
-        self.budget.minus(self.for_windows()).minus(self.lent).each(part(self.budget, 2), u64::min)
+        self.budget
+            .minus(self.for_windows())
+            .minus(self.lent)
+            .each(ISOLATED_SHARE.part_of(self.budget), u64::min)
     }
 
     /// What loans always leave to the groups that are not isolated.
     fn for_windows(&self) -> Budget {
-        self.budget.each(self.budget, |all, _| all / 16 * 3)
+        self.budget.each(self.budget, |all, _| WINDOW_FLOOR.of(all))
     }
 
     const fn parts(&self) -> u64 {
@@ -218,12 +216,13 @@ impl Pool {
 
     fn free_parts(&self, record_bytes: u64, member: Usage, stuck: impl FnOnce() -> u64) -> u64 {
         // Without batches one record is enough, and such groups may take three quarters of the records.
-        let most = (self.budget.records - self.budget.records / 4).min(ISOLATED_MAX);
+        let most = NEVER_ISOLATED.rest_of(self.budget.records).min(ISOLATED_MAX);
         let (records, group) = match self.turn_records_max {
             1 => (most, 1),
-            batch => (self.budget.records / 2, GROUP_TURNS_MIN * batch),
+            batch => (ISOLATED_SHARE.of(self.budget.records), GROUP_TURNS_MIN * batch),
         };
-        let in_bytes = self.budget.bytes / 2 / record_bytes.max(1).saturating_mul(group);
+        let in_bytes =
+            ISOLATED_SHARE.of(self.budget.bytes) / record_bytes.max(1).saturating_mul(group);
         let mut parts = (records / group).min(in_bytes);
         // The member is oversized if stuck groups cannot be evicted.
         if parts < most && !member.is_oversized() {

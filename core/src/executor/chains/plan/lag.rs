@@ -5,96 +5,29 @@
 
 use std::time::Duration;
 
-use super::plan::tuning::{RECHECK_MIN, RECHECK_PER_RECORD, STUCK_AFTER};
-use super::timers::Nanos;
-
-/// The time between samples while a decision is pending.
-pub(super) const SAMPLE_SOON: Nanos = 50_000_000;
-/// The time between samples of a full claim in which no group can be isolated.
-const SAMPLE_FULL: Nanos = 200_000_000;
-const SAMPLE_OTHERWISE: Nanos = 1_000_000_000;
-/// A group that takes this long per record is slow.
-const SLOW: Nanos = 5_000_000;
-/// So is any group while the whole member finishes at most one record in this time. Above that rate, a second read
-/// costs a noticeable part of the throughput.
-const MEMBER_SLOW: Nanos = 20_000;
-/// A group is hot if its backlog grows in two consecutive windows of this length.
-const HOT_WINDOW: Nanos = 5_000_000_000;
-/// The growth must be this many records, and a tenth of those finished.
-const HOT_GROWTH_MIN: u32 = 16;
-/// How many consecutive intervals or windows must agree.
-const STREAK: u8 = 2;
+use super::tuning::{
+    FREED_MIN, HOT_GROWTH, HOT_GROWTH_MIN, HOT_WINDOW, MEMBER_SLOW, OUTLIER, SAMPLE_FULL,
+    SAMPLE_OTHERWISE, SAMPLE_SOON, SHORT_GROUP_PARTS, SLOW, SMALL, STREAK,
+};
+use crate::executor::timeline::Nanos;
 
 /// Whether a member that finished this many records in this time can afford a second read.
-pub(super) const fn is_member_slow(finished: u64, interval: Nanos) -> bool {
+pub(crate) const fn is_member_slow(finished: u64, interval: Nanos) -> bool {
     finished.saturating_mul(MEMBER_SLOW) <= interval
-}
-
-/// When all claims are checked next.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LagCheck {
-    not_before: Nanos,
-    /// When a claim needs it, even if nothing changes.
-    due: Option<Nanos>,
-    /// A counter of the executor's changes, as of the last check.
-    changes: u64,
-    changed_at: Nanos,
-    repeats: bool,
-    has_evicted: bool,
-}
-
-impl LagCheck {
-    /// Returns false if it is too soon for a check.
-    #[inline]
-    pub(super) const fn begin(&mut self, changes: u64, now: Nanos) -> bool {
-        let is_due = now >= self.not_before;
-        if is_due {
-            if changes != self.changes {
-                self.changed_at = now;
-            }
-            (self.changes, self.repeats, self.has_evicted) = (changes, false, false);
-        }
-        is_due
-    }
-
-    /// The check has covered this many `records`, and a claim needs the next one at `due`.
-    pub(super) fn end(&mut self, due: Option<Nanos>, records: u64, now: Nanos) {
-        let after_eviction = (records * RECHECK_PER_RECORD).clamp(RECHECK_MIN, SAMPLE_SOON);
-        self.not_before =
-            now.saturating_add(if self.has_evicted { after_eviction } else { SAMPLE_SOON });
-        self.due = due.map(|due| due.max(self.not_before));
-    }
-
-    /// When a sample will find every open turn stuck, unless that has passed.
-    pub(super) fn stuck_at(&self, now: Nanos) -> Option<Nanos> {
-        Some(self.changed_at + STUCK_AFTER + SAMPLE_FULL).filter(|at| now < *at)
-    }
-
-    pub(super) const fn next_at(&self, changes: u64) -> Option<Nanos> {
-        if self.repeats || changes != self.changes { Some(self.not_before) } else { self.due }
-    }
-
-    pub(super) const fn repeat_soon(&mut self) {
-        self.repeats = true;
-    }
-
-    pub(super) const fn has_evicted(&mut self) {
-        (self.repeats, self.has_evicted) = (true, true);
-    }
 }
 
 /// A group's state when it is sampled.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
-    pub(super) chain: u32,
-    pub(super) len: u32,
+pub(crate) struct Reading {
+    pub(crate) chain: u32,
+    pub(crate) len: u32,
     /// Records finished since its last sample; `None` if it was empty meanwhile or finished very many.
-    pub(super) finished: Option<u16>,
+    pub(crate) finished: Option<u16>,
 }
 
 /// The samples of one claim. There are no more than groups can be isolated, plus one.
 #[derive(Debug, Default)]
-pub(super) struct LagMonitor {
+pub(crate) struct LagMonitor {
     /// Longest first.
     samples: Vec<Sample>,
     sampled_at: Option<Nanos>,
@@ -125,23 +58,23 @@ struct Sample {
 
 /// A group whose arrival rate times its service time is above one.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Hot {
-    pub(super) chain: u32,
-    pub(super) arrivals_per_second: u64,
-    pub(super) service_time: Duration,
+pub(crate) struct Hot {
+    pub(crate) chain: u32,
+    pub(crate) arrivals_per_second: u64,
+    pub(crate) service_time: Duration,
 }
 
 /// The groups to isolate, with their service times.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Choice {
-    pub(super) chains: Vec<(u32, Option<Duration>)>,
+pub(crate) struct Choice {
+    pub(crate) chains: Vec<(u32, Option<Duration>)>,
     /// There are slow groups, but too many.
-    pub(super) too_many: bool,
+    pub(crate) too_many: bool,
 }
 
 impl LagMonitor {
     /// When the next sample is due.
-    pub(super) fn due_at(&self, is_full: bool) -> Nanos {
+    pub(crate) fn due_at(&self, is_full: bool) -> Nanos {
         let interval = match (is_full, self.pending) {
             (true, true) => SAMPLE_SOON,
             (true, false) => SAMPLE_FULL,
@@ -151,12 +84,12 @@ impl LagMonitor {
     }
 
     /// Whether a full claim needs a timer for its next sample.
-    pub(super) const fn needs_timer(&self, changes: u64) -> bool {
+    pub(crate) const fn needs_timer(&self, changes: u64) -> bool {
         self.pending || self.was_active || self.changes != changes
     }
 
     /// Replaces the samples with these readings, longest first. Returns the groups that have become hot.
-    pub(super) fn sample(
+    pub(crate) fn sample(
         &mut self,
         readings: &[Reading],
         (member_finished, changes): (u64, u64),
@@ -186,7 +119,7 @@ impl LagMonitor {
     }
 
     /// Chooses groups of a full claim that holds `held` records, if `room` more can be isolated.
-    pub(super) fn choose(
+    pub(crate) fn choose(
         &mut self,
         held: u64,
         room: usize,
@@ -198,14 +131,15 @@ impl LagMonitor {
         let first_undecided = groups.first().is_some_and(|it| it.is_undecided());
         let too_many = any_slow && groups.len() > room;
         // Short groups free too little. They are chosen later if the claim stays full.
-        let shortest = (longest / 16).max(held / (room as u64).saturating_mul(2).max(256));
+        let shortest =
+            SMALL.of(longest).max(held / (room as u64).saturating_mul(2).max(SHORT_GROUP_PARTS));
         groups.retain(|it| u64::from(it.len) >= shortest);
         // Isolating some of many equal groups would only let the rest fill the claim.
-        let excluded = groups.get(room).map(|it| it.len.saturating_mul(4));
-        groups.retain(|it| it.len >= excluded.unwrap_or(0));
+        let excluded = groups.get(room).map(|it| u64::from(it.len) * OUTLIER);
+        groups.retain(|it| u64::from(it.len) >= excluded.unwrap_or(0));
         self.pending = first_undecided || groups.iter().any(|it| it.is_undecided());
         groups.retain(|it| it.slow >= STREAK);
-        if groups.iter().map(|it| u64::from(it.len)).sum::<u64>() < held / 8 {
+        if groups.iter().map(|it| u64::from(it.len)).sum::<u64>() < FREED_MIN.of(held) {
             groups.clear();
         }
         self.pending |= !groups.is_empty();
@@ -216,7 +150,7 @@ impl LagMonitor {
     }
 
     /// All slow groups among the candidates, whatever their length.
-    pub(super) fn slow_groups(
+    pub(crate) fn slow_groups(
         &mut self,
         is_candidate: impl Fn(u32) -> bool,
     ) -> Vec<(u32, Option<Duration>)> {
@@ -226,18 +160,18 @@ impl LagMonitor {
     }
 
     /// The records of the sampled groups among the candidates.
-    pub(super) fn records(&self, is_candidate: impl Fn(u32) -> bool) -> u64 {
+    pub(crate) fn records(&self, is_candidate: impl Fn(u32) -> bool) -> u64 {
         self.samples.iter().filter(|it| is_candidate(it.chain)).map(|it| u64::from(it.len)).sum()
     }
 
     /// The slow groups cannot be isolated. Returns true if that must be reported.
-    pub(super) const fn limit_reached(&mut self) -> bool {
+    pub(crate) const fn limit_reached(&mut self) -> bool {
         self.pending = false;
         !std::mem::replace(&mut self.reported_limit, true)
     }
 
     /// The claim is far from full.
-    pub(super) const fn has_room(&mut self) {
+    pub(crate) const fn has_room(&mut self) {
         self.reported_limit = false;
     }
 }
@@ -267,7 +201,7 @@ impl Sample {
         let elapsed = now.checked_sub(since).filter(|elapsed| *elapsed >= HOT_WINDOW)?;
         self.window = (now, self.len, 0);
         let growth = self.len.saturating_sub(len_before);
-        let grows = growth >= HOT_GROWTH_MIN && u64::from(growth) >= finished / 10;
+        let grows = growth >= HOT_GROWTH_MIN && u64::from(growth) >= HOT_GROWTH.of(finished);
         self.hot = if grows { self.hot.saturating_add(1) } else { 0 };
         // A group that finishes nothing is stuck, not hot.
         let service_time = Duration::from_nanos(elapsed.checked_div(finished)?);
