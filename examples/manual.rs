@@ -54,6 +54,9 @@ mod manual {
     #[doc = include_str!("../docs/sharing.md")]
     struct Sharing;
 
+    #[doc = include_str!("../docs/bulk.md")]
+    struct Bulk;
+
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import socket
 import sqlite3
 import subprocess
@@ -38,8 +39,8 @@ class Process:
         self._child.kill()
         self._child.wait()
 
-    def stop(self) -> int:
-        self._child.terminate()
+    def stop(self, by: signal.Signals = signal.SIGTERM) -> int:
+        self._child.send_signal(by)
         return self.wait()
 
     def wait(self) -> int:
@@ -143,7 +144,8 @@ def install() -> None:
     installed.write_text(" ".join(pip + npm))
 
 
-def block(language: str) -> str:
-    """The guide's only block in this language."""
-    [source] = re.findall(rf"^```{language}\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+def block(language: str, word: str = "") -> str:
+    """The guide's only block in this language that has the word."""
+    blocks = re.findall(rf"^```{language}\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+    [source] = [it for it in blocks if word in it]
     return str(source)

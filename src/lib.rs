@@ -34,6 +34,7 @@
 //! | Send records | [`Producer`], [`Record`] |
 //! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
 //! | Write to another log from a handler, exactly once | [`Turn::emit`], [`ConsumerBuilder::exactly_once`] |
+//! | Write the records of many keys in one call | [`Bulk`] |
 //! | Consume as a `Stream` | [`Deliveries`] |
 //! | Use typed payloads | [`Codec`], [`typed`], `Json` |
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
@@ -93,6 +94,7 @@
 
 #[cfg(feature = "file")]
 mod any_log;
+mod bulk;
 #[cfg(feature = "file")]
 #[doc(hidden)]
 pub mod location;
@@ -146,6 +148,7 @@ pub use self::{backend::*, consumer::*, dead_letter::*, executor::*, offsets::*,
 ///
 /// Start at [`ConsumerBuilder`].
 pub mod consumer {
+    pub use crate::bulk::{Bulk, BulkOutcome};
     #[cfg(feature = "serde")]
     pub use procession_core::ConsumerSettings;
     #[cfg(feature = "json")]

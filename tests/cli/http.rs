@@ -1,5 +1,6 @@
 //! `consume --http`.
 
+mod batches;
 mod config;
 mod options;
 mod released;

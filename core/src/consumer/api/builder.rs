@@ -252,6 +252,7 @@ impl ConsumerBuilder {
     /// Each group runs one turn at a time, so the number of active groups is also a limit.
     pub const fn concurrency(mut self, turns: usize) -> Self {
         self.options.concurrency = turns;
+        self.options.is_concurrency_set = true;
         self
     }
 

@@ -1,13 +1,15 @@
 //! What this project's extensions need from a consumer. It is hidden from the docs, and may change in any release.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::Error;
 use crate::consumer::report::Warning;
-use crate::executor::TurnId;
+use crate::executor::{Turn, TurnId};
 use crate::history::ClaimHistory;
+use crate::runtime::{Bare, Runtime};
 use crate::types::{GroupKey, LogUuid, Offset, Partition, PartitionId};
 
 #[doc(hidden)]
@@ -73,6 +75,57 @@ impl ExtensionHandle<'_> {
     #[must_use]
     pub fn uncapped_concurrency(&self) -> usize {
         self.0.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
+    }
+
+    /// Changes the concurrency, unless the user has set it. Call it before the consumer runs.
+    pub fn set_default_concurrency(&self, turns: usize) {
+        if let Some(engine) = self.0.engine().filter(|it| !it.options().is_concurrency_set)
+            && self.uncapped_concurrency() == engine.options().concurrency
+        {
+            engine.set_concurrency(turns.max(1));
+        }
+    }
+
+    /// The consumer's clock and timers.
+    #[must_use]
+    pub fn clock(&self) -> Arc<dyn Runtime> {
+        self.0.engine().map_or_else(|| Arc::new(Bare) as _, |it| Arc::clone(&it.runtime))
+    }
+
+    /// The value of [`ConsumerBuilder::turn_timeout`].
+    #[must_use]
+    pub fn turn_timeout(&self) -> Option<Duration> {
+        self.0.engine()?.options().turn_timeout
+    }
+
+    /// The value of [`ConsumerBuilder::drain_within`].
+    #[must_use]
+    pub fn drain_within(&self) -> Duration {
+        self.0.engine().map_or(Duration::ZERO, |it| it.options().drain_within)
+    }
+
+    /// Whether turns can [emit](Turn::emit).
+    #[must_use]
+    pub fn has_outputs(&self) -> bool {
+        self.0.engine().is_some_and(|it| !it.options().outputs.is_empty())
+    }
+
+    /// `None` without tenants.
+    #[must_use]
+    pub fn tenant_of(&self, turn: &Turn) -> Option<GroupKey> {
+        self.0.engine()?.options().tenant.as_ref()?.tenant_of(turn.group()).ok()
+    }
+
+    /// Whether the work of each running turn may begin now. It may not if the turn was paused, postponed or cancelled
+    /// since it started, or if it `is_late` and a shutdown or a handoff waits for it.
+    #[must_use]
+    pub fn may_begin(&self, turns: &[Turn], is_late: bool) -> Vec<bool> {
+        let engine = self.0.engine().filter(|it| !(it.is_closed() || is_late && it.is_stopping()));
+        let Some(engine) = engine else { return vec![false; turns.len()] };
+        engine.locked(|state| {
+            let may_begin = |it| state.may_start(it) && !(is_late && state.is_turn_draining(it));
+            turns.iter().map(may_begin).collect()
+        })
     }
 
     /// Reports an outage with this cause in the health and the status, or ends that report.

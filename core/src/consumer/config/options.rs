@@ -68,6 +68,7 @@ pub(crate) struct Options {
     /// Set to the default at the build.
     pub(crate) member_name: Option<Arc<str>>,
     pub(crate) concurrency: usize,
+    pub(crate) is_concurrency_set: bool,
     pub(crate) retry: Retry,
     pub(crate) circuit_breaker: Option<CircuitBreaker>,
     pub(crate) policies: Policies,
@@ -143,6 +144,7 @@ impl Default for Options {
             start: Start::Earliest,
             member_name: None,
             concurrency: 256,
+            is_concurrency_set: false,
             retry: Retry::default(),
             circuit_breaker: None,
             policies: Policies::default(),

@@ -158,6 +158,7 @@ impl ConsumerBuilder {
         }
         let options = &mut self.options;
         options.concurrency = concurrency.unwrap_or(options.concurrency);
+        options.is_concurrency_set |= concurrency.is_some();
         options.workers = workers.or(options.workers);
         options.turns_per_second = turns_per_second.or(options.turns_per_second);
         options.isolated_groups_max = isolated_groups_max.unwrap_or(options.isolated_groups_max);

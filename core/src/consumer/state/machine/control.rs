@@ -61,6 +61,11 @@ impl State {
             && !self.assignment.is_cancelled(turn.claim())
     }
 
+    /// Whether the turn's partition is being handed off.
+    pub(crate) fn is_turn_draining(&self, turn: &Turn) -> bool {
+        self.assignment.is_draining(turn.partition())
+    }
+
     /// Returns the turn unless it must be deferred.
     #[inline]
     pub(super) fn screen(&mut self, turn: Turn) -> Option<Turn> {

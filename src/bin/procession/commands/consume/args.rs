@@ -67,7 +67,7 @@ pub(crate) struct Args {
     /// Read retries, failure policies, the ordering key, tenants and limits from this TOML file; options override it
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// How many keys are handled at once [default: 64 with --http, 16 with --exec, otherwise 1]
+    /// How many keys are handled at once [default: 64 with --http, 8 batches with --http-batch, 16 with --exec, otherwise 1]
     #[arg(long, value_name = "N")]
     pub(super) concurrency: Option<NonZeroU16>,
     /// End a command or request that has run for this long, such as 30s, 500ms or 5m; it counts as failed [default: no limit]

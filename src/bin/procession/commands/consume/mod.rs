@@ -84,7 +84,11 @@ async fn consume(
     let concurrency = config.concurrency.map_or(default, u16::from).into();
     let mut builder = logs.subscribe().await?;
     if let Some(push) = &push {
-        builder = settings::for_http(builder, config, concurrency).runtime(push.runtime());
+        builder = settings::for_http(builder, config).runtime(push.runtime());
+        // `Bulk` has its own default.
+        if config.concurrency.is_some() || !push.sends_batches() {
+            builder = builder.concurrency(concurrency);
+        }
     }
     builder = settings::apply(builder, args, config, logs).await?;
     if !logging::is_service() {

@@ -16,13 +16,8 @@ pub(super) fn workers(config: &Config) -> usize {
 }
 
 /// Call it before [`apply`], so that the file can turn the breaker off.
-pub(super) fn for_http(
-    builder: ConsumerBuilder,
-    config: &Config,
-    concurrency: usize,
-) -> ConsumerBuilder {
+pub(super) fn for_http(builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
     builder
-        .concurrency(concurrency)
         .workers(workers(config))
         .circuit_breaker(CircuitBreaker::default())
         .fence(ClockFence::new())

@@ -1,5 +1,6 @@
 //! The bearer token, fixed headers, and Standard Webhooks signatures.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,7 +9,6 @@ use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
-use procession::Turn;
 use sha2::Sha256;
 
 use super::rotation::Rotating;
@@ -90,7 +90,7 @@ impl Credentials {
     }
 
     /// Each attempt is signed with the current time, because receivers refuse old signatures.
-    pub(super) fn add_to(&self, headers: &mut HeaderMap, turn: &Turn, body: &[u8]) {
+    pub(super) fn add_to(&self, headers: &mut HeaderMap, id: impl Display, body: &[u8]) {
         headers.extend(HeaderMap::clone(&self.fixed.current()));
         if let Some(value) = &*self.authorization.current() {
             headers.insert(AUTHORIZATION, value.clone());
@@ -99,7 +99,7 @@ impl Credentials {
         if keys.is_empty() {
             return;
         }
-        let id = turn.record_id().to_string();
+        let id = id.to_string();
         let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let signed = format!("{id}.{seconds}.");
         let sign = |key: &Vec<u8>| {

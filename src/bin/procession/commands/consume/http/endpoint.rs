@@ -1,6 +1,7 @@
 //! Sends the requests, and turns their results into those of a handler.
 
 use std::error::Error as StdError;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,11 +10,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
+use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::client::legacy;
 use procession::{BoxError, Failure, Turn};
 use tokio::time::timeout;
 
+use super::batch;
 use super::connector::{Connector, root_cause};
 use super::credentials::Credentials;
 use super::event::Events;
@@ -88,18 +90,71 @@ impl Endpoint {
         self.is_shutting_down.store(true, Relaxed);
     }
 
-    /// How many requests a shutdown has abandoned.
+    /// How many records a shutdown has abandoned.
     pub(crate) fn interrupted(&self) -> usize {
         self.interrupted.load(Relaxed)
     }
 
     pub(super) async fn post(self: Arc<Self>, turn: Turn) -> Result<(), Failure> {
-        let (record, started) = ((turn.partition(), turn.offset()), Instant::now());
+        let (headers, payload) =
+            self.events.event(&turn, self.serial.fetch_add(1, Relaxed), self.deadline())?;
+        let (request, started) = (self.request(headers, payload, turn.record_id()), Instant::now());
+        let answer = self.call(request, Sent { first: &turn, others: 0 }, started).await?;
+        self.judge(&answer, &turn, started)?;
+        self.warn_of_early_success(&answer, &turn);
+        Ok(())
+    }
+
+    /// Returns a result for each turn, unless the request fails as a whole.
+    pub(super) async fn post_batch(
+        self: Arc<Self>,
+        turns: Vec<Turn>,
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        let (serial, deadline) =
+            (self.serial.fetch_add(turns.len() as u64, Relaxed), self.deadline());
+        let mut batch = batch::Body::default();
+        let mut results = Vec::from_iter(turns.iter().zip(serial..).map(|(turn, serial)| {
+            self.events
+                .event(turn, serial, deadline)
+                .map(|(headers, payload)| batch.push(&headers, &payload))
+        }));
+        let sent =
+            Vec::from_iter(turns.iter().zip(&mut results).filter(|(_, result)| result.is_ok()));
+        let Some(&(first, _)) = sent.first() else { return Ok(results) };
+        // Unique, because a receiver that skips a known `webhook-id` would otherwise skip the first half of a batch.
+        let id = format!("batch-{}-{}-{serial}", first.record_id(), first.epoch().get());
+        let (request, started) =
+            (self.request(batch::headers(), batch.finish(), id), Instant::now());
+        let answer = self.call(request, Sent { first, others: sent.len() - 1 }, started).await?;
+        let statuses = self.judge_batch(&answer, first, started)?;
+        self.warn_of_early_success(&answer, first);
+        let Some(statuses) = statuses else { return Ok(results) };
+        for (turn, result) in sent {
+            *result = match statuses.get(&turn.record_id().to_string()) {
+                Some(own) => self.judge(own, turn, started),
+                None => Err(Failure::transient(format!(
+                    "{} answered without this record in `statuses`; list every `recordid`, also those that are done",
+                    self.url
+                ))),
+            };
+        }
+        Ok(results)
+    }
+
+    /// A batch counts as its first record for crashes. Its records go alone after it has failed.
+    async fn call(
+        &self,
+        request: Request<Full<Bytes>>,
+        sent: Sent<'_>,
+        started: Instant,
+    ) -> Result<Answer, Failure> {
+        let turn = sent.first;
+        let record = (turn.partition(), turn.offset());
         if !self.service.crashes().start(record, started) {
             return Err(Failure::postpone(SUSPECT_WAIT));
         }
-        let exchange = self.exchange(self.request(&turn)?, started);
-        let unanswered = Unanswered { endpoint: &self, turn: &turn };
+        let exchange = self.exchange(request, sent.others, started);
+        let unanswered = Unanswered { endpoint: self, sent };
         let answer = match self.timeout {
             Some(limit) => timeout(limit, exchange).await.map_err(|_| limit),
             None => Ok(exchange.await),
@@ -121,8 +176,7 @@ impl Endpoint {
             self.service.report_suspects();
         }
         match answer {
-            Ok(Ok(answer)) => self.judge(&answer, &turn, started),
-            Ok(Err(error)) => Err(self.failure_of(&*error, &turn)),
+            Ok(answer) => answer.map_err(|error| self.failure_of(&*error, turn)),
             Err(limit) => Err(Failure::transient(format!(
                 "{} did not answer within the timeout of {limit:?}",
                 self.url
@@ -134,36 +188,72 @@ impl Endpoint {
     async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
+        others: usize,
         now: Instant,
     ) -> Result<Answer, BoxError> {
-        Ok(response::read(self.pool.request(request, now).await?).await?)
+        Ok(response::read(self.pool.request(request, now).await?, others).await?)
     }
 
-    fn request(&self, turn: &Turn) -> Result<Request<Full<Bytes>>, Failure> {
-        let deadline = self.timeout.and_then(|limit| SystemTime::now().checked_add(limit));
-        let (mut headers, payload) =
-            self.events.event(turn, self.serial.fetch_add(1, Relaxed), deadline)?;
-        self.credentials.add_to(&mut headers, turn, &payload);
-        let mut request = Request::new(Full::new(payload));
+    fn deadline(&self) -> Option<SystemTime> {
+        self.timeout.and_then(|limit| SystemTime::now().checked_add(limit))
+    }
+
+    fn request(
+        &self,
+        mut headers: HeaderMap,
+        body: Bytes,
+        id: impl Display,
+    ) -> Request<Full<Bytes>> {
+        self.credentials.add_to(&mut headers, id, &body);
+        let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.uri();
         *request.headers_mut() = headers;
-        Ok(request)
+        request
+    }
+
+    fn describe(&self, answer: &Answer) -> String {
+        let secrets = self.credentials.secrets();
+        let secrets = secrets.iter().map(String::as_str).chain(self.url.secrets());
+        format!(
+            "{} answered {}",
+            self.url,
+            response::describe(answer.status, &answer.body, secrets)
+        )
+    }
+
+    /// Returns the answer for each record, or `None` if all are done.
+    fn judge_batch(
+        &self,
+        answer: &Answer,
+        first: &Turn,
+        started: Instant,
+    ) -> Result<Option<batch::Answers>, Failure> {
+        if answer.status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
+            let cause = self.describe(answer);
+            return Err(self.unavailable(format!(
+                "{cause}; accept {}, or remove --http-batch",
+                batch::MEDIA_TYPE
+            )));
+        }
+        let has_statuses = answer.status.is_success() && answer.status != StatusCode::NO_CONTENT;
+        let statuses = has_statuses.then(|| batch::answers(answer)).transpose().map_err(|problem| {
+            let cause = format!(
+                r#"{}; that body is {problem}: answer a batch with 204, or with {{"statuses": [{{"recordid": "…", "status": 200}}]}}"#,
+                self.describe(answer)
+            );
+            if self.has_accepted.load(Relaxed) { Failure::transient(cause) } else { self.unavailable(cause) }
+        })?;
+        self.judge(answer, first, started).map(|()| statuses)
     }
 
     fn judge(&self, answer: &Answer, turn: &Turn, started: Instant) -> Result<(), Failure> {
-        let cause = || {
-            let secrets = self.credentials.secrets();
-            let secrets = secrets.iter().map(String::as_str).chain(self.url.secrets());
-            let described = response::describe(answer.status, &answer.body, secrets);
-            format!("{} answered {described}", self.url)
-        };
+        let cause = || self.describe(answer);
         match Meaning::of(answer, self.has_accepted.load(Relaxed)) {
             Meaning::Done => {
                 if !self.has_accepted.swap(true, Relaxed) {
                     self.service.set_outage(None);
                 }
-                self.warn_of_early_success(answer, turn);
                 Ok(())
             }
             Meaning::Wait(delay) => {
@@ -244,10 +334,17 @@ impl Endpoint {
     }
 }
 
+/// The records of a request.
+#[derive(Clone, Copy)]
+struct Sent<'a> {
+    first: &'a Turn,
+    others: usize,
+}
+
 /// Reports a request that the consumer cancels, because the endpoint may still carry it out.
 struct Unanswered<'a> {
     endpoint: &'a Endpoint,
-    turn: &'a Turn,
+    sent: Sent<'a>,
 }
 
 impl Unanswered<'_> {
@@ -258,12 +355,13 @@ impl Unanswered<'_> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let Self { endpoint, turn } = self;
+        let Self { endpoint, sent: Sent { first: turn, others } } = *self;
         if endpoint.is_shutting_down.load(Relaxed) {
-            endpoint.interrupted.fetch_add(1, Relaxed);
+            endpoint.interrupted.fetch_add(1 + others, Relaxed);
         }
+        let others = if others == 0 { String::new() } else { format!(", and {others} more") };
         note(&format!(
-            "key {}, offset {}:{}: abandoned the request, which the endpoint may still be handling",
+            "key {}, offset {}:{}{others}: abandoned the request, which the endpoint may still be handling",
             names::of_group(turn.group()),
             turn.partition().partition,
             turn.offset()

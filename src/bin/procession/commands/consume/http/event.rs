@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use super::structured;
 use crate::output::{names, note};
 
+pub(super) const AGENT: &str = concat!("procession/", env!("CARGO_PKG_VERSION"));
 /// For a record's key and headers, once encoded. Common servers accept 8 KiB a line, 16 KiB in all and 100 headers.
 const RECORD_BYTES_MAX: usize = 8000;
 const RECORD_HEADERS_MAX: usize = 64;
@@ -73,8 +74,7 @@ pub(super) struct Events {
 impl Events {
     pub(super) fn new(subscription: &str, settings: EventSettings) -> Self {
         let mut common = HeaderMap::with_capacity(24);
-        let agent = concat!("procession/", env!("CARGO_PKG_VERSION"));
-        common.insert(USER_AGENT, HeaderValue::from_static(agent));
+        common.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         common.insert("ce-specversion", HeaderValue::from_static("1.0"));
         common.insert("ce-type", HeaderValue::from_static("procession.record"));
         common.insert("ce-subscription", encoded(subscription.as_bytes()));

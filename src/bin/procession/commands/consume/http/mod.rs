@@ -1,5 +1,6 @@
 //! `--http`: posts each record to an endpoint, and takes the response as the verdict.
 
+mod batch;
 mod connector;
 mod crashes;
 mod credentials;
@@ -15,10 +16,11 @@ mod structured;
 mod throttle;
 mod url;
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession::{Consumer, Error, Summary, Tokio};
+use procession::{Bulk, Consumer, Error, Summary, Tokio};
 use tokio::runtime::{self, Runtime};
 
 use self::credentials::{CredentialArgs, Credentials};
@@ -37,6 +39,15 @@ pub(super) struct HttpArgs {
     /// The consumer joins its subscription once the endpoint accepts connections, and leaves it after 30 s without one.
     #[arg(long, value_name = "URL", group = "handler", value_parser = UrlParser)]
     http: Option<Url>,
+    /// Send the records of up to N keys in each request, as a CloudEvents batch
+    ///
+    /// The endpoint answers 204 if all are done, or another 2xx with {"statuses": [{"recordid": "…", "status": 200}]}.
+    /// A batch that fails is halved until single records do. --concurrency defaults to 8 times N.
+    #[arg(long, value_name = "N", requires = "http", conflicts_with = "exec", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    http_batch: Option<u16>,
+    /// The approximate limit for the body of a batch; a larger record goes alone
+    #[arg(long, value_name = "BYTES", requires = "http_batch", default_value = "65536")]
+    http_batch_bytes: NonZeroUsize,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -56,6 +67,11 @@ impl HttpArgs {
         let Some(url) = self.http.clone() else { return Ok(None) };
         let HttpSettings { subscription, timeout, events, threads } = settings;
         let credentials = Credentials::read(&self.credentials)?;
+        let name_bytes = subscription.len();
+        let bulk = self.http_batch.map(|records| {
+            let size_of = move |turn: &_| batch::size_of(turn, name_bytes);
+            Bulk::new(records.into()).bytes_max(self.http_batch_bytes.get(), size_of)
+        });
         let events = Events::new(subscription, events);
         let endpoint = Endpoint::new(url, events, credentials, timeout, subscription)?;
         let runtime = runtime::Builder::new_multi_thread()
@@ -63,7 +79,7 @@ impl HttpArgs {
             .enable_all()
             .build()
             .map_err(|e| format!("cannot start the HTTP client: {e}"))?;
-        Ok(Some(Push { runtime, endpoint: Arc::new(endpoint) }))
+        Ok(Some(Push { runtime, endpoint: Arc::new(endpoint), bulk }))
     }
 }
 
@@ -71,6 +87,7 @@ impl HttpArgs {
 pub(super) struct Push {
     runtime: Runtime,
     endpoint: Arc<Endpoint>,
+    bulk: Option<Bulk>,
 }
 
 impl Push {
@@ -79,14 +96,23 @@ impl Push {
         Tokio::from(self.runtime.handle().clone())
     }
 
+    pub(super) const fn sends_batches(&self) -> bool {
+        self.bulk.is_some()
+    }
+
     pub(super) fn endpoint(&self) -> Arc<Endpoint> {
         Arc::clone(&self.endpoint)
     }
 
     pub(super) async fn run(self, consumer: Consumer) -> Result<Summary, Error> {
-        let Self { runtime, endpoint } = self;
+        let Self { runtime, endpoint, bulk } = self;
         runtime.spawn(endpoint.service().watch(consumer.handle()));
-        let result = consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await;
+        let result = match bulk {
+            Some(bulk) => {
+                bulk.run(consumer, move |turns| Arc::clone(&endpoint).post_batch(turns)).await
+            }
+            None => consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await,
+        };
         // A name lookup cannot be cancelled.
         runtime.shutdown_background();
         result

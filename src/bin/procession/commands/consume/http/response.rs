@@ -12,6 +12,8 @@ use crate::output::names;
 
 /// A longer or slower body is cut off, which closes its connection.
 const BODY_BYTES_MAX: usize = 64 << 10;
+/// That limit grows by this much for each further record of a batch.
+const STATUS_BYTES_MAX: usize = 4 << 10;
 const ERROR_BODY_WITHIN: Duration = Duration::from_secs(1);
 /// A service that streams its response may still be working.
 const SUCCESS_BODY_WITHIN: Duration = Duration::from_secs(10);
@@ -62,15 +64,26 @@ pub(super) struct Answer {
     pub(super) is_cut_off: bool,
 }
 
+impl Answer {
+    /// The answer for one record of this batch.
+    pub(super) fn for_record(&self, status: StatusCode, error: String) -> Self {
+        let wait = self.headers.get(RETRY_AFTER).map(|it| (RETRY_AFTER, it.clone()));
+        Self { status, headers: HeaderMap::from_iter(wait), body: error.into(), is_cut_off: false }
+    }
+}
+
 /// Fails if the body of a success breaks off, because the service may have ended before its work did.
-pub(super) async fn read(response: Response<Incoming>) -> Result<Answer, hyper::Error> {
+pub(super) async fn read(
+    response: Response<Incoming>,
+    further_records: usize,
+) -> Result<Answer, hyper::Error> {
     let (Parts { status, headers, .. }, mut incoming) = response.into_parts();
     let mut body = Vec::new();
     if incoming.is_end_stream() {
         return Ok(Answer { status, headers, body, is_cut_off: false });
     }
     let has_ended = async {
-        while body.len() <= BODY_BYTES_MAX {
+        while body.len() <= BODY_BYTES_MAX + further_records * STATUS_BYTES_MAX {
             let Some(frame) = incoming.frame().await else { return Ok(true) };
             body.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
         }

@@ -1,0 +1,259 @@
+//! The future of a turn: it takes the queue's steps, and runs the timer and the call of the part that it leads.
+
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use procession_core::{BoxError, BoxFuture, Failure, Handle, Runtime, Timer, Turn, TurnId};
+
+use super::outcome::{BulkOutcome, Results, results_of};
+use super::queue::{Limits, PartId, Queue, Step, Ticket};
+
+const WARN_EVERY: Duration = Duration::from_secs(30);
+
+pub(super) type SizeOf = Arc<dyn Fn(&Turn) -> usize + Send + Sync>;
+/// It runs the user's code only when the future is polled.
+type Handler =
+    Box<dyn Fn(Vec<Turn>) -> BoxFuture<'static, Result<BulkOutcome, BoxError>> + Send + Sync>;
+/// Each of its turns can drop it, from any thread.
+type Call = Arc<Mutex<Option<BoxFuture<'static, Results>>>>;
+
+pub(super) struct Driver {
+    consumer: Handle,
+    clock: Arc<dyn Runtime>,
+    timeout: Option<Duration>,
+    /// A call that has waited this long for a place does not start during a drain, which it might outlast.
+    late_after: Duration,
+    size_of: SizeOf,
+    handler: Handler,
+    state: Mutex<State>,
+}
+
+struct State {
+    queue: Queue,
+    /// By ticket.
+    wakers: Vec<Option<Waker>>,
+    calls: HashMap<PartId, Call>,
+    warned_at: Option<Instant>,
+}
+
+pub(super) struct Joined {
+    driver: Arc<Driver>,
+    turn: TurnId,
+    /// `None` after the result.
+    ticket: Option<Ticket>,
+    linger: Option<Box<dyn Timer>>,
+}
+
+enum Action {
+    Wait,
+    Linger(Instant),
+    Poll(PartId, Call),
+    Return(Result<(), Failure>),
+}
+
+impl Driver {
+    pub(super) fn new(consumer: Handle, limits: Limits, size_of: SizeOf, handler: Handler) -> Self {
+        let extension = consumer.extension();
+        let queue = Queue::new(limits, extension.uncapped_concurrency());
+        Self {
+            clock: extension.clock(),
+            timeout: extension.turn_timeout(),
+            late_after: extension.drain_within() / 10,
+            state: Mutex::new(State {
+                queue,
+                wakers: Vec::new(),
+                calls: HashMap::new(),
+                warned_at: None,
+            }),
+            consumer,
+            size_of,
+            handler,
+        }
+    }
+
+    pub(super) fn join(self: &Arc<Self>, turn: Turn) -> Joined {
+        let (id, extension) = (turn.id(), self.consumer.extension());
+        let (tenant, bytes) = (extension.tenant_of(&turn), (self.size_of)(&turn));
+        if self.timeout.is_some() {
+            extension.set_turn_waiting(id, true);
+        }
+        let ticket = self.update(|state| {
+            let ticket = state.queue.join(turn, tenant, bytes, || self.clock.now());
+            state.wakers.resize(state.wakers.len().max(ticket.0 + 1), None);
+            ticket
+        });
+        Joined { driver: Arc::clone(self), turn: id, ticket: Some(ticket), linger: None }
+    }
+
+    /// Wakes turns after it has released the lock.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let value = change(&mut state);
+        let State { queue, wakers, .. } = &mut *state;
+        let woken = Vec::from_iter(queue.take_woken().filter_map(|it| wakers[it.0].take()));
+        drop(state);
+        woken.into_iter().for_each(Waker::wake);
+        value
+    }
+
+    fn next_action(&self, state: &mut State, ticket: Ticket, waker: &Waker) -> Action {
+        let action = loop {
+            match state.queue.step(ticket, || self.clock.now()) {
+                Step::Wait => break Action::Wait,
+                Step::Linger { until } => {
+                    state.queue.set_concurrency(self.consumer.extension().uncapped_concurrency());
+                    break Action::Linger(until);
+                }
+                Step::Start(part) => self.start(state, part),
+                Step::Poll(part) => break Action::Poll(part, Arc::clone(&state.calls[&part])),
+                Step::Done(result) => return Action::Return(result),
+            }
+        };
+        state.wakers[ticket.0] = Some(waker.clone());
+        action
+    }
+
+    fn start(&self, state: &mut State, part: PartId) {
+        let (extension, now) = (self.consumer.extension(), self.clock.now());
+        state.queue.set_concurrency(extension.uncapped_concurrency());
+        let may_begin = |turns: &[Turn], due| {
+            extension.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
+        };
+        let Some(turns) = state.queue.start(part, may_begin) else { return };
+        let (first, count) = (turns[0].id(), turns.len());
+        let mut call = (self.handler)(turns).map(move |output| results_of(output, count)).boxed();
+        if count == 1 {
+            // The consumer times this call and catches its panic, as with any turn.
+            extension.set_turn_waiting(first, false);
+        } else {
+            call = self.guarded(call, now);
+        }
+        state.calls.insert(part, Arc::new(Mutex::new(Some(call))));
+    }
+
+    /// Makes a panic or a timeout the failure of the call instead of that of its leader.
+    fn guarded(
+        &self,
+        call: BoxFuture<'static, Results>,
+        now: Instant,
+    ) -> BoxFuture<'static, Results> {
+        let mut call = AssertUnwindSafe(call).catch_unwind();
+        let mut deadline =
+            self.timeout.and_then(|it| Some((now.checked_add(it)?, self.clock.timer())));
+        Box::pin(poll_fn(move |cx| {
+            if let Poll::Ready(output) = call.poll_unpin(cx) {
+                return Poll::Ready(output.unwrap_or_else(|panic| Err(Failure::panic(&*panic))));
+            }
+            let Some((at, timer)) = &mut deadline else { return Poll::Pending };
+            ready!(timer.poll_at(*at, cx));
+            Poll::Ready(Err(Failure::transient(format!(
+                "it ran for longer than {:?} and was dropped",
+                *at - now
+            ))))
+        }))
+    }
+
+    fn poll_call(&self, part: PartId, call: &Call, cx: &mut Context<'_>) -> Poll<()> {
+        let mut future = lock(call);
+        // Without a future, another turn is leaving, and will wake the part's leader.
+        let results = ready!(future.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(cx)));
+        *future = None;
+        // The call is still locked, so no turn of the part can leave.
+        let unreported = self.update(|state| {
+            state.calls.remove(&part);
+            let (failure, now) = (state.queue.finish(part, results)?, self.clock.now());
+            state.warned_at.is_none_or(|at| at + WARN_EVERY <= now).then(|| {
+                state.warned_at = Some(now);
+                failure
+            })
+        });
+        drop(future);
+        if let Some(failure) = unreported {
+            let causes = std::iter::successors(failure.source(), |it| (*it).source());
+            let error = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
+            tracing::warn!(
+                "a call for several keys failed, and is repeated in smaller parts: {error}"
+            );
+        }
+        Poll::Ready(())
+    }
+
+    /// Returns once no call has the turn, so that the next turn of its group cannot overlap one.
+    fn leave(&self, ticket: Ticket) {
+        let mut dropped = None;
+        // The call may end and the next one start while the state is not locked.
+        while let Some(call) = self.update(|state| state.leave(ticket, dropped.as_ref())) {
+            // Under the lock, because other turns that leave must wait for the destructors too.
+            let mut future = lock(&call);
+            // The turn must leave the queue even if one of those panics.
+            drop(std::panic::catch_unwind(AssertUnwindSafe(|| *future = None)));
+            drop(future);
+            dropped = Some(call);
+        }
+    }
+}
+
+impl State {
+    /// Does nothing but return the turn's call, if it has another than the `dropped` one.
+    fn leave(&mut self, ticket: Ticket, dropped: Option<&Call>) -> Option<Call> {
+        if let Some(part) = self.queue.part_of(ticket)
+            && let Some(call) = self.calls.get(&part)
+        {
+            if !dropped.is_some_and(|it| Arc::ptr_eq(it, call)) {
+                return Some(Arc::clone(call));
+            }
+            self.calls.remove(&part);
+        }
+        self.wakers[ticket.0] = None;
+        self.queue.leave(ticket);
+        None
+    }
+}
+
+impl Future for Joined {
+    type Output = Result<(), Failure>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { driver, ticket, linger, .. } = self.get_mut();
+        let own = ticket.expect("a finished turn is not polled");
+        loop {
+            match driver.update(|state| driver.next_action(state, own, cx.waker())) {
+                Action::Wait => return Poll::Pending,
+                Action::Linger(until) => {
+                    ready!(linger.get_or_insert_with(|| driver.clock.timer()).poll_at(until, cx))
+                }
+                Action::Poll(part, call) => {
+                    *linger = None;
+                    ready!(driver.poll_call(part, &call, cx));
+                }
+                Action::Return(result) => {
+                    *ticket = None;
+                    return Poll::Ready(result);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Joined {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.driver.leave(ticket);
+        }
+        if self.driver.timeout.is_some() {
+            self.driver.consumer.extension().forget_turn_waits(self.turn);
+        }
+    }
+}
+
+/// The panic of a single turn's call passes through that call's lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,128 @@
+//! Passes the turns of many keys to one call.
+//!
+//! Each turn's future joins a queue and awaits its own result. The first turn of a bulk runs its timer and its call,
+//! so there is no task, and the engine sees ordinary turns.
+
+mod driver;
+mod outcome;
+mod queue;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use procession_core::{BoxError, Consumer, Error, ErrorKind, Summary, Turn};
+
+use self::driver::{Driver, SizeOf};
+pub use self::outcome::BulkOutcome;
+use self::queue::Limits;
+
+/// The default concurrency is this many full bulks.
+const CALLS: usize = 8;
+/// Keeps that default finite for bulks that only their bytes limit.
+const CONCURRENCY_MAX: usize = 1 << 24;
+
+/// Runs a handler that takes the turns of many keys at once, such as a multi-row insert.
+///
+/// ```no_run
+/// use procession::{Bulk, Consumer, Turn};
+///
+/// # async fn upsert(turns: &[Turn]) -> Result<(), std::io::Error> { Ok(()) }
+/// # async fn f(consumer: Consumer) -> Result<(), procession::Error> {
+/// Bulk::new(500).run(consumer, |turns| async move { upsert(&turns).await }).await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Ordering
+/// A call has at most one turn of each group, and the turns of one [tenant](crate::ConsumerBuilder::tenant). A group's
+/// next turn starts after that call has ended.
+///
+/// # Failures
+/// The handler returns one result for all turns, or [one for each](BulkOutcome). If a call fails as a whole, panics or
+/// exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), it is halved until single turns fail. Only those
+/// spend an attempt, and they are retried alone. So a call must be atomic or idempotent.
+///
+/// [`Failure::unavailable`](crate::Failure::unavailable) and a requested delay apply to all turns of the call at once.
+///
+/// # Concurrency
+/// The consumer's [`concurrency`](crate::ConsumerBuilder::concurrency) counts turns, and defaults to eight full bulks.
+/// As many calls run at once as it has room for full bulks, and as many again with retried turns. That is per tenant.
+/// All tenants together have four times as many, and at least 64.
+#[derive(Clone)]
+#[must_use]
+pub struct Bulk {
+    limits: Limits,
+    size_of: SizeOf,
+}
+
+impl Bulk {
+    /// Calls the handler with 1 to `turns_max` turns.
+    pub fn new(turns_max: usize) -> Self {
+        let limits = Limits { turns_max, bytes_max: usize::MAX, linger: Duration::from_millis(5) };
+        Self { limits, size_of: Arc::new(|_| 0) }
+    }
+
+    /// Sets how long the first turn of a bulk waits for it to fill. The default is 5 ms. The wait is at most a tenth of
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within), so that a shutdown has time for the call.
+    pub const fn linger(mut self, time: Duration) -> Self {
+        self.limits.linger = time;
+        self
+    }
+
+    /// Limits the sum of `size_of` over the turns of a call. A larger turn goes alone. There is no limit by default.
+    pub fn bytes_max(
+        mut self,
+        bytes: usize,
+        size_of: impl Fn(&Turn) -> usize + Send + Sync + 'static,
+    ) -> Self {
+        (self.limits.bytes_max, self.size_of) = (bytes, Arc::new(size_of));
+        self
+    }
+
+    /// Like [`Consumer::run`], with a handler that returns `()` or a `Vec` with a result for each turn.
+    ///
+    /// # Cancel safety
+    /// As [`Consumer::run`]. If the consumer cancels a turn, its call is dropped, and repeated with the other turns.
+    ///
+    /// # Errors
+    /// As [`Consumer::run`]. [`Config`](ErrorKind::Config) if a limit is 0, or if the consumer has an
+    /// [`output`](crate::ConsumerBuilder::output).
+    pub async fn run<H, F, T, E>(self, consumer: Consumer, handler: H) -> Result<Summary, Error>
+    where
+        H: Fn(Vec<Turn>) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Into<BulkOutcome>,
+        E: Into<BoxError>,
+    {
+        let (Self { mut limits, size_of }, handle) = (self, consumer.handle());
+        let refusal = |hint| Error::new(ErrorKind::Config, "run a bulk handler").with_hint(hint);
+        if limits.turns_max == 0 || limits.bytes_max == 0 {
+            return Err(refusal(
+                "a bulk needs room for a turn; pass at least 1 to `Bulk::new` and `bytes_max`",
+            ));
+        }
+        if handle.extension().has_outputs() {
+            return Err(refusal(
+                "a turn would emit again each time that its call is halved; remove `output`, or use `Consumer::run`",
+            ));
+        }
+        handle
+            .extension()
+            .set_default_concurrency(limits.turns_max.saturating_mul(CALLS).min(CONCURRENCY_MAX));
+        limits.linger = limits.linger.min(handle.extension().drain_within() / 10);
+        let handler = Arc::new(handler);
+        let call = move |turns| {
+            let handler = Arc::clone(&handler);
+            async move { handler(turns).await.map(Into::into).map_err(Into::into) }.boxed()
+        };
+        let driver = Arc::new(Driver::new(handle, limits, size_of, Box::new(call)));
+        consumer.run(move |turn| driver.join(turn)).await
+    }
+}
+
+impl fmt::Debug for Bulk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bulk").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
