@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::future::{LocalBoxFuture, join, select};
 use futures::{FutureExt, TryStreamExt};
 use procession::{
-    CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Event, Failure, Handle, Letters, Policy,
-    Summary, Turn,
+    Bulk, CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Event, Failure, Handle, Letters,
+    Policy, Summary, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
@@ -33,6 +33,8 @@ macro_rules! incidents {
             incidents!(@test $incident stream Stream);
             incidents!(@test $incident stream_without_runtime StreamWithoutRuntime);
             incidents!(@test $incident slots Slots);
+            incidents!(@test $incident bulk Bulk);
+            incidents!(@test $incident bulk_on_slots BulkOnSlots);
         }
     )*};
     (@test $incident:ident $name:ident $interface:ident) => {
@@ -179,7 +181,9 @@ async fn a_shutdown_repeats_nothing(site: &Site) {
     let summary =
         site.during(site.builder(), |_| Ok(TURN), async |_| site.world.sleep(ms(60)).await).await;
     assert!((1..RECORDS as u64).contains(&summary.records_done), "{summary:?}");
-    assert_eq!((summary.turns_cancelled, site.world.elapsed()), (0, 2 * TURN));
+    // The slots do not fill every bulk.
+    let linger = ms(if matches!(site.interface, Interface::BulkOnSlots) { 5 } else { 0 });
+    assert_eq!((summary.turns_cancelled, site.world.elapsed()), (0, 2 * (TURN + linger)));
     site.finish(site.builder()).await;
     site.assert_all_ran_once();
 }
@@ -206,6 +210,9 @@ enum Interface {
     Stream,
     StreamWithoutRuntime,
     Slots,
+    Bulk,
+    /// Also without a runtime.
+    BulkOnSlots,
 }
 
 /// How long a turn takes, unless it fails.
@@ -242,8 +249,11 @@ impl Site {
     fn builder(&self) -> ConsumerBuilder {
         let (builder, process) = (self.log.subscribe("test").seed(1), self.process.clone());
         match self.interface {
-            Interface::Run | Interface::Stream => builder.runtime(process),
+            Interface::Run | Interface::Stream | Interface::Bulk => builder.runtime(process),
             Interface::RunLocal | Interface::StreamWithoutRuntime => builder.clock(process),
+            Interface::BulkOnSlots => {
+                builder.clock(process).executor(Slots::new(SlotsOptions::new().seed((7, 11))))
+            }
             Interface::Slots => {
                 builder.runtime(process).executor(Slots::new(SlotsOptions::new().seed((7, 11))))
             }
@@ -264,6 +274,19 @@ impl Site {
         work: impl Work,
     ) -> (Handle, LocalBoxFuture<'static, Result<Summary, Error>>) {
         let shared = Arc::new((self.world.clone(), self.ledger.clone(), work));
+        let for_bulks = Arc::clone(&shared);
+        // Like a transaction: it takes as long as its slowest turn, and one failure undoes all.
+        let bulk_handler = move |turns: Vec<Turn>| {
+            let shared = Arc::clone(&for_bulks);
+            async move {
+                let (world, ledger, work) = &*shared;
+                let running = Vec::from_iter(turns.iter().map(|it| ledger.begin(it)));
+                let times: Vec<_> = turns.iter().map(work).collect::<Result<_, _>>()?;
+                world.sleep(times.into_iter().max().unwrap()).await;
+                running.into_iter().zip(&turns).for_each(|(running, turn)| running.done(turn));
+                Ok::<_, Failure>(())
+            }
+        };
         let handler = move |turn: Turn| {
             let shared = Arc::clone(&shared);
             async move {
@@ -278,6 +301,9 @@ impl Site {
         let handle = consumer.handle();
         let run = match self.interface {
             Interface::Run | Interface::Slots => consumer.run(handler).boxed_local(),
+            Interface::Bulk | Interface::BulkOnSlots => {
+                Bulk::new(50).run(consumer, bulk_handler).boxed_local()
+            }
             Interface::RunLocal => consumer.run_local(handler).boxed_local(),
             Interface::Stream | Interface::StreamWithoutRuntime => Box::pin(async move {
                 let mut deliveries = consumer.stream();
@@ -305,6 +331,7 @@ impl Site {
         };
         let summary = join(run, script).await.0.unwrap();
         assert_eq!(summary.turns_panicked, 0, "turns overlapped or were out of order");
+        assert_logged(0, &["smaller parts", "panicked"]);
         summary
     }
 

@@ -9,6 +9,7 @@ mod common;
 mod logs;
 
 mod blame;
+mod bulk;
 #[cfg(feature = "json")]
 mod codec;
 mod control;
