@@ -33,6 +33,12 @@ JAVA = ["java", *shlex.split(os.environ.get("PCBENCH_JAVA_OPTS", "-Xmx2g")), "-c
         os.path.join(HERE, "java", "target", "classes") + ":" + os.path.join(HERE, "java", "libs", "*"), "pcbench.Main"]
 OURS = [binary("procession", "kafka-arm")]
 PROSODY = [binary("prosody", "prosody-arm")]
+SINK = [binary("procession", "sink-arm")]
+PUSH = [sys.executable, os.path.join(HERE, "push.py")]
+TO_AXUM = [*PUSH, shlex.join([*SINK, "endpoint"])]
+TO_EXPRESS = [*PUSH, shlex.join(["node", os.path.join(HERE, "..", "target", "express", "express.mjs")])]
+CLI = shlex.quote(binary("../..", "procession")) + " consume kafka://{brokers}/{topic} --subscription {group} --http {url}"
+VERTX = shlex.join(JAVA) + " vertx --brokers {brokers} --topic {topic} --group {group} --url {url} --concurrency {concurrency}"
 EAGER = ["-X", "fetch.queue.backoff.ms=10"]  # without it librdkafka waits a second whenever its queue is full
 OUTPUT = "{output}"  # replaced by a new topic in each run
 
@@ -41,6 +47,14 @@ ARMS = {
     "procession": OURS,
     "procession-slots": [*OURS, "--slots"],
     "procession-exactly-once": [*OURS, "--output", OUTPUT],
+    "procession-slots-default": [*OURS, "--slots", "--default-slots"],
+    "procession-http": [*TO_AXUM, CLI],
+    "pc-vertx": [*TO_AXUM, VERTX],
+    "express-single": [*TO_EXPRESS, CLI],
+    "express-batches": [*TO_EXPRESS, CLI + " --http-batch 100"],
+    "upsert-bulk": [*SINK, "bulk"],
+    "upsert-each": [*SINK, "each"],
+    "upsert-bare": [*SINK, "bare", *EAGER, "-X", "check.crcs=true"],
     "prosody": PROSODY,
     "prosody-tuned": [*PROSODY, "--max-uncommitted", "1000000"],
     "rust-drain": [*RUST, "drain", *EAGER, "-X", "check.crcs=true"],
@@ -96,6 +110,14 @@ WORKLOADS = [
              arms=["rust-serial", "rust-lanes", *PC]),
     workload("WZ", records=100_000, work_us=1000, zipf=0.99, note="Zipf 0.99 over 1,000 keys, 1 ms a record",
              arms=["rust-serial", "rust-lanes", "pc-key-async", "pc-key-sync"]),
+    workload("W40", records=10_000, partitions=1, work_us=40_000, concurrency=256, note="40 ms a record, one partition",
+             arms=["procession-slots-default", "rust-serial"], fewer={"rust-serial": 100}),
+    workload("WSQL", records=500_000, keys=10_000, unasked=False, note="an upsert a record, in PostgreSQL",
+             arms=["upsert-bulk", "upsert-each", "upsert-bare"], fewer={"upsert-each": 30_000}),
+    workload("WEXPRESS", records=300_000, keys=10_000, unasked=False, note="pushed to Express",
+             arms=["express-batches", "express-single"], fewer={"express-single": 30_000}),
+    workload("WHTTP", records=200_000, keys=10_000, concurrency=64, unasked=False, note="a request a record, to axum",
+             arms=["procession-http", "pc-vertx"]),
     workload("WSLOW-control", records=100_000, work_us=1000, note="1 ms a record, nothing slow",
              arms=["rust-lanes", "pc-key-async"]),
     workload("WSLOW", records=100_005, work_us=1000, note="the same, and a key of 5 records that take 2 s each", **SLOW,
@@ -187,7 +209,7 @@ class Bench:
     def timed(self, cmd, beside=None, timeout_s=0):
         """Runs under `time -v`; `beside` is started 4 s after it (a live stream)."""
         with tempfile.NamedTemporaryFile("r") as tv, tempfile.NamedTemporaryFile("r") as err:
-            t, watch, brk0 = time.monotonic(), Watch(self.a.broker_pid), process_cpu(self.a.broker_pid)
+            t, watch, brk0 = time.monotonic(), Watch(self.a.broker_pid, self.a.postgres_pid), process_cpu(self.a.broker_pid)
             p = subprocess.Popen(["time", "-v", "-o", tv.name, *cmd], stdout=subprocess.PIPE, stderr=open(err.name, "w"),
                                  text=True, start_new_session=True)
             other = None
@@ -338,7 +360,7 @@ RUN_COLUMNS = ["workload", "arm", "rep", "attempt", "disturbed", "failed", "reco
                "others_ideal_s", "p50_ms", "p99_ms", "p999_ms", "max_ms", "first_life_finished", "redelivered",
                "reordered", "overlaps", "duplicates", "committed_lag", "user_s", "sys_s", "cpu_s", "rss_mb",
                "broker_cpu_s", "wall_s", "foreign_cores", "ratio_to_measured_ideal", "ratio_to_barrier",
-               "ratio_to_measured_barrier"]
+               "ratio_to_measured_barrier", "client_cpu_us", "server_cpu_us"]
 
 
 def write_runs(out, rows):
@@ -352,6 +374,7 @@ def main():
     p = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     p.add_argument("--brokers", required=True)
     p.add_argument("--broker-pid", type=int, required=True)
+    p.add_argument("--postgres-pid", type=int, help="of the server in PROCESSION_POSTGRES")
     p.add_argument("--out", default=os.path.join(HERE, "out"))
     p.add_argument("--only", default="", help="workloads, comma between (all)")
     p.add_argument("--arms", default="", help="regular expression an arm's whole name must match (all)")

@@ -1,7 +1,7 @@
 """Builds and runs the benchmarks, and regenerates their tables and CSV file.
 
 Writes benches/results.csv and the tables in benches/README.md, or for the last five cases, those of their own pages.
-Cases that are not selected keep their stored figures.
+Cases that are not selected keep their stored figures. A case is replaced as a whole, so that it never mixes runs.
 """
 
 import argparse
@@ -47,7 +47,8 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: the main cases)")
     add("--peers", action="store_true", help="also measure the Kafka peers, which takes much longer")
-    add("--skip", action="append", default=[], metavar="ARM", help="keep the stored figures of this Kafka arm")
+    add("--skip", action="append", default=[], metavar="ARM", help="leave out this Kafka arm, and delete its figures")
+    add("--print-only", action="store_true", help="do not change results.csv or its tables")
     add("--compare", type=Path, metavar="PROGRAM", help="also run this build of kafka-arm; its figures are only printed")
     add("--tenants", action="store_true", help="the same as the pattern 'tenants*'")
     add("--runs", type=int, help=f"runs of each contender (default and minimum: {RUNS_MIN})")
@@ -73,10 +74,13 @@ def run(args: argparse.Namespace) -> None:
         return
 
     selected = select(args.cases, args.smoke)
-    folder = build.prepare([case for case in selected if isinstance(case, Case)], args.peers, args.bin_dir)
-    reports.prepare([case for case in selected if isinstance(case, Report)])
-    compared = args.compare and args.compare.resolve()
+    cases = [case for case in selected if isinstance(case, Case)]
+    folder, compared = (args.bin_dir or TARGET / "bin").resolve(), args.compare and args.compare.resolve()
     settings = Settings(folder, args.runs, args.peers, args.smoke, tuple(args.skip), compared)
+    if not args.print_only and not args.smoke:
+        refuse_mixed_runs(cases, settings, samples)
+    build.prepare(cases, settings, is_prebuilt=bool(args.bin_dir))
+    reports.prepare([case for case in selected if isinstance(case, Report)])
     failed, begun, origin = [], time.monotonic(), Origin.current()
     with ExitStack() as stack:
         broker = None
@@ -96,14 +100,27 @@ def run(args: argparse.Namespace) -> None:
                 failed.append(case.name)
                 continue
             print(f"\n{tables.details([case], measured)}\n", flush=True)
-            kept = {*case.arms, *case.peers} - {*settings.arms(case)} if isinstance(case, KafkaCase) else set()
-            samples = [s for s in samples if s.case != case.name or s.contender in kept]
+            if args.print_only:
+                continue
+            samples = [s for s in samples if s.case != case.name]
             samples += [s for s in measured if s.contender != COMPARED]
             results.write(output.data, samples)
             output.draw(samples)
     print(f"Measured in {time.monotonic() - begun:.0f} s. See {output.page}")
     if failed:
         raise BenchmarkError(f"these cases failed and keep their stored figures: {' '.join(failed)}")
+
+
+def refuse_mixed_runs(cases: list[Case], settings: Settings, stored: list[Sample]) -> None:
+    """A machine's speed changes from day to day, so new figures cannot stand beside stored ones."""
+    for case in cases:
+        if isinstance(case, KafkaCase):
+            peers = {s.contender for s in stored if s.case == case.name and s.contender in case.peers}
+            if old := sorted(peers - {*settings.arms(case), *settings.skipped}):
+                raise BenchmarkError(
+                    f"{case.name} would mix this run with the stored figures of {', '.join(old)}; "
+                    "measure them too with --peers, delete them with --skip ARM, or use --print-only"
+                )
 
 
 def select(patterns: list[str], smoke: bool) -> list[Case | Report]:

@@ -11,41 +11,48 @@ from .cases import (
     HTTP_BENCH,
     POSTGRES_BENCH,
     SHARING_BENCH,
+    SINK_ARM,
     SQL_BENCH,
     Case,
     KafkaCase,
     LocalCase,
     PostgresCase,
 )
+from .execute import Settings
 from .paths import BENCHES, KAFKA, ROOT, TARGET
 from .results import BenchmarkError
 
-# The workspace of each program. Two of them share one build of librdkafka.
+EXPRESS = "express@5.3.0"
+# The workspace of each program. Three of them share one build of librdkafka.
 PROGRAMS = {
     **{name: BENCHES for name in (BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH, HTTP_BENCH)},
     CLI: ROOT,
     "pcbench": KAFKA / "procession",
     "kafka-arm": KAFKA / "procession",
+    SINK_ARM: KAFKA / "procession",
     "prosody-arm": KAFKA / "prosody",
 }
 
 
-def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
-    """Returns a folder that has every Rust program that the cases need."""
+def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
+    """Puts every Rust program that the cases need into the folder of the settings."""
     kafka = [case for case in cases if isinstance(case, KafkaCase)]
-    arms = {arm for case in kafka for arm in case.peers if peers}
+    arms = {arm for case in kafka for arm in settings.arms(case)}
     needed = {case.program for case in cases if isinstance(case, LocalCase | PostgresCase)}
     needed |= {CLI} if HTTP_BENCH in needed else set()
     needed |= {"pcbench", "kafka-arm"} if kafka else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
+    needed |= {name for case in kafka for name in case.programs}
+    has_express = any(arm.startswith("express-") for arm in arms)
     tools = ["java", "mvn", "time"] if kafka else []
-    tools += ["protoc"] if "prosody-arm" in needed and not prebuilt else []
+    tools += ["protoc"] if "prosody-arm" in needed and not is_prebuilt else []
+    tools += ["node", "npm"] if has_express else []
     if missing := [tool for tool in tools if not shutil.which(tool)]:
         raise BenchmarkError(f"install {', '.join(missing)}; see benches/kafka/README.md")
 
-    folder = prebuilt.resolve() if prebuilt else TARGET / "bin"
+    folder = settings.programs
     for name in sorted(needed):
-        if not prebuilt:
+        if not is_prebuilt:
             build(name, needed, folder)
         elif not (folder / name).is_file():
             raise BenchmarkError(f"{folder} has no {name}; add it, or leave out --bin-dir to build it")
@@ -53,7 +60,11 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
         maven = ["mvn", "-q", "-B", "compile", "dependency:copy-dependencies"]
         maven += ["-DoutputDirectory=libs", "-DincludeScope=runtime"]
         subprocess.run(maven, cwd=KAFKA / "java", stdout=sys.stderr, check=True)
-    return folder
+    if has_express:
+        npm = ["npm", "install", "--prefix", str(TARGET / "express"), "--no-audit", "--no-fund", "--ignore-scripts"]
+        subprocess.run([*npm, EXPRESS], stdout=sys.stderr, check=True)
+        # Node.js finds packages from the script's folder.
+        shutil.copy(KAFKA / "express.mjs", TARGET / "express")
 
 
 def build(name: str, needed: set[str], folder: Path) -> None:
@@ -61,7 +72,7 @@ def build(name: str, needed: set[str], folder: Path) -> None:
     # Selecting the packages together gives their dependencies the same features, so those are built once.
     packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
     packages += [f"-p{other}" for other in needed if PROGRAMS[other] == workspace == BENCHES]
-    packages += ["-p", CLI, "--features", "cli"] if name == CLI else []
+    packages += ["-p", CLI, "--features", "cli,kafka" if "pcbench" in needed else "cli"] if name == CLI else []
     cargo = ["cargo", "build", "--release", *packages, "--bin", name, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)

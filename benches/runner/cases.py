@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH = "procession-benches", "postgres-bench", "sql-bench", "sharing-bench"
-HTTP_BENCH, CLI = "http-bench", "procession"
+HTTP_BENCH, SINK_ARM, CLI = "http-bench", "sink-arm", "procession"
 
 # The heading of each figure, by its key in the benchmarks' output.
 HEADINGS = {
@@ -91,6 +91,9 @@ class KafkaCase(Case):
     arms: tuple[str, ...]
     # Measured only with --peers.
     peers: tuple[str, ...]
+    # Besides `pcbench` and `kafka-arm`.
+    programs: tuple[str, ...] = ()
+    needs_postgres: bool = False
 
 
 @dataclass(frozen=True)
@@ -203,6 +206,7 @@ PEERS = ("prosody", "prosody-tuned", PARALLEL_CONSUMER)
 COST = ("cpu_s", "rss_mb")
 IDEAL = ("ratio_to_ideal", "ratio_to_measured_ideal")
 BARRIER = ("ratio_to_barrier", "ratio_to_measured_barrier")
+PUSH = (*RATE, "client_cpu_us", "server_cpu_us")
 CONCURRENCIES = (10, 1000, 5000)
 
 KAFKA = [
@@ -244,6 +248,22 @@ KAFKA = [
     KafkaCase(
         "kafka-crash", "A crash behind a stuck record", "kafka-crash", ("redelivered",),
         "WCRASH", (OURS,), (PARALLEL_CONSUMER, "rust-lanes-per-key"),
+    ),
+    KafkaCase(
+        "kafka-slots", "40 ms, one partition", "kafka-slots", RATE,
+        "W40", (OURS, "procession-slots-default", "rust-serial"), (),
+    ),
+    KafkaCase(
+        "kafka-upserts", "Upserts in PostgreSQL", "kafka-sinks", RATE,
+        "WSQL", ("upsert-bulk", "upsert-each", "upsert-bare"), (), (SINK_ARM,), needs_postgres=True,
+    ),
+    KafkaCase(
+        "kafka-express", "Express", "kafka-sinks", PUSH,
+        "WEXPRESS", ("express-batches", "express-single"), (), (CLI,),
+    ),
+    KafkaCase(
+        "kafka-http", "Single requests to axum", "kafka-sinks", PUSH,
+        "WHTTP", ("procession-http",), ("pc-vertx",), (CLI, SINK_ARM),
     ),
 ]
 

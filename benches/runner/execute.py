@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -165,8 +165,11 @@ def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin
     else:
         command += ["--wait-s", "60", "--attempts", str(ATTEMPTS)]
     out.mkdir(parents=True, exist_ok=True)
-    with (out / "output.txt").open("w") as output:
+    with (out / "output.txt").open("w") as output, ExitStack() as stack:
         environment = {**os.environ, "PCBENCH_BIN": str(settings.programs)}
+        if case.needs_postgres:
+            environment["PROCESSION_POSTGRES"], pid = stack.enter_context(postgres())
+            command += ["--postgres-pid", str(pid)]
         subprocess.run(command, env=environment, stdout=output, check=True)
 
     # A disturbed run is repeated, and its last attempt counts. An order violation counts in any attempt.

@@ -34,7 +34,7 @@ class Watch:
     def _own_seconds(self) -> float:
         own = os.times()
         kernel_and_broker = own.system + own.children_system + process_cpu(self._broker_pid) if self._broker_pid else 0
-        postgres = ended_children_cpu(self._postgres_pid) if self._postgres_pid else 0
+        postgres = ended_children_cpu(self._postgres_pid, bool(self._broker_pid)) if self._postgres_pid else 0
         return own.user + own.children_user + kernel_and_broker + postgres
 
     def _all_seconds(self) -> float:
@@ -47,6 +47,7 @@ def process_cpu(pid: int) -> float:
     return (int(user) + int(system)) / TICKS_PER_SECOND
 
 
-def ended_children_cpu(pid: int) -> float:
-    """In user mode. PostgreSQL has a child process for each connection."""
-    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13]) / TICKS_PER_SECOND
+def ended_children_cpu(pid: int, with_kernel: bool) -> float:
+    """PostgreSQL has a child process for each connection."""
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    return (int(user) + (int(system) if with_kernel else 0)) / TICKS_PER_SECOND

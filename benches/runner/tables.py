@@ -41,6 +41,8 @@ def details(cases: list[Case], samples: list[Sample]) -> str:
             spreads = [Spread.of([s.figures[key] for s in runs if key in s.figures]) for key in keys]
             problems = Counter(s.problem for s in runs if s.problem)
             label = name + "".join(f" ({count} {problem})" for problem, count in problems.items())
+            if len({s.origin for s in own}) > 1:
+                label += f" (separate run, {runs[0].origin.date})"
             rows.append([case.title if index == 0 else "", label, *(cell(s) if s else "" for s in spreads)])
     if not rows:
         return f"{UNMEASURED}."

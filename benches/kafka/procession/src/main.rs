@@ -32,7 +32,8 @@ fn main() -> Result<(), Error> {
             let log = KafkaLog::connect(args.need("brokers"), topic).await?;
             consumer = consumer.output(output.insert(Output::new(log))).exactly_once();
         }
-        let batches = (args.has("slots") && args.num("work-us", 0) > 0).then(Batches::default);
+        let has_bound = args.has("slots") && !args.has("default-slots");
+        let batches = (has_bound && args.num("work-us", 0) > 0).then(Batches::default);
         if let Some(batches) = &batches {
             consumer = consumer.executor(batches.executor());
         } else if args.has("slots") {
