@@ -227,7 +227,7 @@ impl Future for Joined {
             match driver.update(|state| driver.next_action(state, own, cx.waker())) {
                 Action::Wait => return Poll::Pending,
                 Action::Linger(until) => {
-                    ready!(linger.get_or_insert_with(|| driver.clock.timer()).poll_at(until, cx))
+                    ready!(linger.get_or_insert_with(|| driver.clock.timer()).poll_at(until, cx));
                 }
                 Action::Poll(part, call) => {
                     *linger = None;

@@ -226,46 +226,23 @@ impl Queue {
 
     /// The call has ended. Returns its failure if it is halved, because then no turn reports that.
     pub(super) fn finish(&mut self, id: PartId, results: Results) -> Option<Failure> {
-        let mut part = self.remove_part(id);
-        let (key, mut unreported) = (part.lane.clone(), None);
-        let (has_succeeded, is_transient) = match &results {
-            Ok(each) => (
-                each.iter().any(Result::is_ok),
-                each.iter().all(|it| it.as_ref().is_err_and(may_be_outage)),
-            ),
-            Err(failure) => (false, may_be_outage(failure)),
+        let part = self.remove_part(id);
+        let key = part.lane.clone();
+        let results = match results {
+            Err(failure) if part.tickets.len() == 1 => Ok(vec![Err(failure)]),
+            other => other,
         };
-        match results {
-            Ok(each) => part
-                .tickets
-                .iter()
-                .zip(each)
-                .for_each(|(it, result)| self.end_with_own(*it, result, &part)),
-            Err(failure) if part.tickets.len() == 1 => {
-                self.end_with_own(part.tickets[0], Err(failure), &part)
-            }
-            Err(failure) if is_wait(&failure) => {
-                let failure = Arc::new(failure.after_first(0));
-                part.tickets.iter().for_each(|it| {
-                    self.end(*it, Err(failure_of(Arc::clone(&failure))), part.has_failed)
-                });
-            }
-            Err(failure) => {
-                if let Some(delay) = failure.delay().filter(|_| failure.class() == Class::Transient)
-                {
-                    part.tickets
-                        .iter()
-                        .for_each(|it| self.end(*it, Err(Failure::postpone(delay)), true));
-                } else {
-                    part.has_failed = true;
-                    for half in [part.split_off(part.tickets.len() / 2), part] {
-                        let id = self.add_part(half);
-                        self.make_ready(id, VecDeque::push_front);
-                    }
+        let has_succeeded = results.as_ref().is_ok_and(|each| each.iter().any(Result::is_ok));
+        let (is_transient, unreported) = match results {
+            Ok(each) => {
+                let is_transient = each.iter().all(|it| it.as_ref().is_err_and(may_be_outage));
+                for (ticket, result) in part.tickets.iter().zip(each) {
+                    self.end_with_own(*ticket, result, &part);
                 }
-                unreported = Some(failure);
+                (is_transient, None)
             }
-        }
+            Err(failure) => (may_be_outage(&failure), self.fail_bulk(part, failure)),
+        };
         if has_succeeded {
             self.lane(&key).failures_in_a_row = 0;
         } else {
@@ -314,6 +291,30 @@ impl Queue {
         self.lanes.get_mut(key).expect("a lane outlives its parts")
     }
 
+    /// Returns the failure, unless the turns have got it.
+    fn fail_bulk(&mut self, mut part: Part, failure: Failure) -> Option<Failure> {
+        if is_wait(&failure) {
+            let failure = Arc::new(failure.after_first(0));
+            for ticket in part.tickets {
+                self.end(ticket, Err(failure_of(Arc::clone(&failure))), part.has_failed);
+            }
+            return None;
+        }
+        if let Some(delay) = failure.delay().filter(|_| failure.class() == Class::Transient) {
+            // One record may be the cause, so they go alone after the delay.
+            for ticket in part.tickets {
+                self.end(ticket, Err(Failure::postpone(delay)), true);
+            }
+        } else {
+            part.has_failed = true;
+            for half in [part.split_off(part.tickets.len() / 2), part] {
+                let id = self.add_part(half);
+                self.make_ready(id, VecDeque::push_front);
+            }
+        }
+        Some(failure)
+    }
+
     fn end_with_own(&mut self, ticket: Ticket, result: Result<(), Failure>, part: &Part) {
         let goes_alone = result
             .as_ref()
@@ -332,6 +333,7 @@ impl Queue {
         self.woken.push(ticket);
     }
 
+    /// A permanent failure or a wait shows that the sink answers, so it returns no turns to the consumer.
     fn count_failure(&mut self, key: &LaneKey, is_transient: bool) {
         let lane = self.lane(key);
         lane.failures_in_a_row += u32::from(is_transient || lane.failures_in_a_row < PROBE_AFTER);

@@ -325,7 +325,7 @@ async fn turns_that_other_threads_cancel_never_overlap() {
             drop(handle.extension().cancel_turns(&format!("g{}", fastrand::u8(..200)).into()));
             tokio::task::yield_now().await;
             checked(&broken, || {
-                running.into_iter().zip(&turns).for_each(|(it, turn)| it.done(turn))
+                running.into_iter().zip(&turns).for_each(|(it, turn)| it.done(turn));
             });
             Ok::<_, Failure>(())
         }
@@ -421,8 +421,8 @@ impl Site {
                 world.sleep(*result.as_ref().unwrap_or(&CALL)).await;
                 result.map(|_| {
                     checked(broken, || {
-                        running.into_iter().zip(&turns).for_each(|(it, turn)| it.done(turn))
-                    })
+                        running.into_iter().zip(&turns).for_each(|(it, turn)| it.done(turn));
+                    });
                 })
             }
         };

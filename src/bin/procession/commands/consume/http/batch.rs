@@ -42,10 +42,10 @@ impl Body {
                     if headers.contains_key(trace) => {}
                 (_, Some(name)) => self.attribute(name, &percent_decode(value).decode_utf8_lossy()),
                 ("content-type", _) => {
-                    self.attribute("datacontenttype", &String::from_utf8_lossy(value))
+                    self.attribute("datacontenttype", &String::from_utf8_lossy(value));
                 }
                 ("traceparent" | "tracestate", _) => {
-                    self.attribute(name, &String::from_utf8_lossy(value))
+                    self.attribute(name, &String::from_utf8_lossy(value));
                 }
                 _ => {
                     let name = name.strip_prefix("record-").unwrap_or(name);
