@@ -1,5 +1,6 @@
 //! The `procession` CLI: its output, its effect on the next run, and its errors.
 
+mod refusals;
 mod selections;
 
 use std::io::Write;

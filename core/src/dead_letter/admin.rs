@@ -88,7 +88,7 @@ const READS_MAX: u32 = 4;
 ///   another command.
 #[derive(Clone)]
 pub struct Letters {
-    log: Arc<dyn Log>,
+    pub(super) log: Arc<dyn Log>,
     renames: Renames,
     /// Set if it comes from a consumer.
     subscription: Option<Subscription>,
@@ -133,7 +133,7 @@ pub struct GroupLetters {
     /// the log does not record it.
     pub tenant: Option<GroupKey>,
     /// The offset of its last letter in the dead-letter log.
-    last: Offset,
+    pub(super) last: Offset,
     pub(super) replaced: Option<Replaced>,
 }
 
@@ -369,6 +369,9 @@ impl Letters {
     /// Given an entry of [`list`](Self::list), this does not read the log, so redriving many groups
     /// one by one is cheap. It returns the entry's count, and letters that have finished since are
     /// ignored.
+    ///
+    /// This handle has only the dead-letter log. If a log may have been restored or recreated since the consumer last
+    /// ran, or another client has used its group, call [`check_redrive`](Self::check_redrive) first.
     ///
     /// # Errors
     /// Fails with [`NotFound`](ErrorKind::NotFound) if a key has no letters, with
@@ -740,9 +743,13 @@ impl Letters {
         .await
     }
 
-    fn source_replaced(&self) -> Error {
+    pub(super) fn refused_redrive(&self, hint: impl Into<String>) -> Error {
         let operation = format!("redrive dead letters in log \"{}\"", self.log.info().name);
-        Error::new(ErrorKind::Mismatch, operation).with_hint(
+        Error::new(ErrorKind::Mismatch, operation).with_hint(hint.into())
+    }
+
+    pub(super) fn source_replaced(&self) -> Error {
+        self.refused_redrive(
             "their source log was replaced by a mirror or by a new log of the same name, so no consumer would run \
              them; seek back to their records in the new log or send them again, and then discard them; if a \
              consumer still reads the old log, restart it",
@@ -754,7 +761,7 @@ impl Letters {
         group.into_iter().fold(self.error(ErrorKind::NotFound).with_hint(hint), Error::in_group)
     }
 
-    fn error(&self, kind: ErrorKind) -> Error {
+    pub(super) fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("find dead letters in log \"{}\"", self.log.info().name))
     }
 }

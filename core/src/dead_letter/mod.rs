@@ -15,7 +15,7 @@
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
-//! - `admin`, `selector`: [`Letters`] and [`Whose`].
+//! - `admin`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
 mod batcher;
@@ -28,6 +28,7 @@ mod index;
 mod letter;
 mod load;
 mod reconcile;
+mod redrivable;
 mod renames;
 mod replaced;
 mod replay;

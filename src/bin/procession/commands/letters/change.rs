@@ -44,7 +44,8 @@ pub(super) async fn redrive(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(at, open::select(&letters, kind, at, selection).await?).await?;
+    let (list, left) =
+        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
     Ok(Change::of(
@@ -61,7 +62,8 @@ pub(super) async fn redrive_newest(
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
-    let (list, left) = redrivable(at, open::select(&letters, kind, at, selection).await?).await?;
+    let (list, left) =
+        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
     let first = &list[0];
     // Another subscription may need every record.
     if list.iter().any(|it| it.origin.subscription != first.origin.subscription) {

@@ -1,29 +1,37 @@
-//! Finds the letters that no consumer will redrive, because their source log was replaced or restored.
+//! Finds the letters that no consumer will redrive, by comparing them with their source log and its progress.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use procession::location::{Location, PostgresUrl};
-use procession::{Budget, GroupLetters, Log, Position, Want};
+use procession::{ErrorKind, GroupLetters, Letters, SeekTo};
 
 use super::args::LetterLog;
+use crate::commands::subscriptions::Subscriptions;
 use crate::error::CliError;
-use crate::location::Readable;
+use crate::location::LogArgs;
+use crate::output::note;
 use crate::output::phrases::records;
 
-/// Leaves out the groups of replaced logs, and returns a phrase about them. Fails if there are no others.
+/// A reader of a file log sees a record about 200 ms after a consumer in the writing process.
+const READER_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Leaves out the groups of replaced logs, and returns a phrase about them. Fails if there are no others, or if their
+/// redrive would not take effect. `list` is sorted by origin.
 pub(super) async fn redrivable(
+    letters: &Letters,
     at: &LetterLog,
     list: Vec<GroupLetters>,
 ) -> Result<(Vec<GroupLetters>, String), CliError> {
-    let sources: HashMap<_, _> = list.iter().map(|entry| (entry.origin.log, entry)).collect();
     let mut recreated = Vec::new();
-    for (log, entry) in sources {
-        let Some(found) = open_source(at, entry).await else { continue };
+    for groups in list.chunk_by(|a, b| {
+        a.origin.subscription == b.origin.subscription && a.origin.log == b.origin.log
+    }) {
+        let Some(source) = open_source(at, &groups[0]).await else { continue };
+        let (found, log) = (source.log(), groups[0].origin.log);
         if found.info().uuid == log || found.former_uuid() == Some(log) {
-            refuse_if_restored(&*found, list.iter().filter(|it| it.origin.log == log).collect())
-                .await?;
+            check(letters, groups, &source).await?;
         } else {
             recreated.push(log);
         }
@@ -47,42 +55,34 @@ pub(super) async fn redrivable(
 }
 
 /// The log that has the source's name now. The dead-letter log shows a change only once a consumer has run.
-async fn open_source(at: &LetterLog, entry: &GroupLetters) -> Option<Arc<dyn Log>> {
+async fn open_source(at: &LetterLog, entry: &GroupLetters) -> Option<Subscriptions> {
+    let location = beside(&at.location, entry.source_name.as_ref()?);
     // The source may be elsewhere, or closed to this user.
-    Some(
-        Readable::open(&beside(&at.location, entry.source_name.as_ref()?), &at.client)
-            .await
-            .ok()?
-            .log(),
-    )
+    Subscriptions::open(&LogArgs { location, client: at.client.clone() }).await.ok()
 }
 
-/// Fails if the source has gone back to before a failed record, because the consumer then stops.
-async fn refuse_if_restored(
-    source: &dyn Log,
-    mut groups: Vec<&GroupLetters>,
+async fn check(
+    letters: &Letters,
+    groups: &[GroupLetters],
+    source: &Subscriptions,
 ) -> Result<(), CliError> {
-    let Ok(ends) = source.ends(Position::End).await else { return Ok(()) };
-    groups.sort_by_key(|it| it.head.stored.offset);
-    let newest: HashMap<_, _> =
-        groups.iter().map(|it| (it.origin.partition, &it.head.stored)).collect();
-    for (partition, letter) in newest {
-        let (from, max) = (letter.offset, Budget::new(1, 1));
-        let is_lost = ends.get(partition.get() as usize).is_some_and(|end| *end <= from) || {
-            let chunks =
-                source.read(&[Want { partition, from, max }], max).await.unwrap_or_default();
-            let mut records = chunks.iter().flat_map(|chunk| &chunk.records);
-            records.any(|it| {
-                it.offset == from && it.log_time.as_millis() != letter.log_time.as_millis()
-            })
+    let (log, offsets) = (source.log(), source.offsets(&groups[0].origin.subscription));
+    let check = || letters.check_redrive(groups, &*log, |partition| offsets.progress(partition));
+    let mut result = check().await;
+    if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Mismatch) {
+        thread::sleep(READER_LAG_MAX);
+        // A seek is unsupported if the subscription has left this progress behind for a custom store.
+        result = match offsets.seek(SeekTo::Earliest).dry_run().await {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                letters.check_redrive(groups, &*log, |_| async { Ok(None) }).await
+            }
+            _ => check().await,
         };
-        if is_lost {
-            return Err(format!(
-                "cannot redrive: the source log was restored or truncated, and has lost the record at {partition}:{from}; \
-                 save the letters with `show`, run the consumer once with --abandon-letters, and send them again"
-            )
-            .into());
-        }
+    }
+    match result {
+        Err(error) if error.kind() == ErrorKind::Mismatch => return Err(error.into()),
+        Err(error) => note(&format!("the letters were not compared with their source: {error}")),
+        Ok(()) => {}
     }
     Ok(())
 }
