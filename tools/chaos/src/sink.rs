@@ -16,14 +16,14 @@ use procession_ordercheck::{Applied, Event, Owner, Place, Recorder, parse};
 use crate::merge::member_name;
 use crate::worker::{Sink, fail};
 
-/// The highest epochs, by subscription and partition.
-type Fences = HashMap<(String, i64), i64>;
+/// The owners with the highest epochs, by subscription and partition.
+pub(crate) type Fences = HashMap<(String, i64), Owner>;
 
 /// Takes effects from now on, and writes them down in the order in which they take place.
-pub(crate) fn serve(history: &Recorder) -> io::Result<SocketAddr> {
+pub(crate) fn serve(history: &Recorder, fences: Arc<Mutex<Fences>>) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
-    let (fences, history) = (Arc::new(Mutex::new(Fences::new())), history.clone());
+    let history = history.clone();
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let (fences, history) = (Arc::clone(&fences), history.clone());
@@ -51,12 +51,15 @@ fn attend(client: &TcpStream, fences: &Mutex<Fences>, history: &Recorder) -> io:
 fn judge(fences: &mut Fences, event: Event, history: &Recorder) -> i64 {
     match event {
         Event::Own { sub, partition, owner } => {
-            let highest = fences.entry((sub, partition)).or_default();
-            *highest = owner.epoch.max(*highest);
-            *highest
+            let highest = fences.entry((sub, partition)).or_insert_with(|| owner.clone());
+            if highest.epoch < owner.epoch {
+                *highest = owner;
+            }
+            highest.epoch
         }
         Event::Effect { place, seq, owner, .. } => {
-            let highest = fences.get(&(place.sub.clone(), place.partition)).copied().unwrap_or(0);
+            let highest =
+                fences.get(&(place.sub.clone(), place.partition)).map_or(0, |it| it.epoch);
             let fenced = owner.epoch < highest;
             let result = if fenced { Applied::Fenced } else { Applied::Applied };
             history.write(&Event::Effect { place, seq, owner, result });

@@ -49,10 +49,30 @@ const SHOWN: usize = 50;
 impl Verdict {
     /// Nothing is wrong, and enough has happened for that to mean something.
     pub(crate) fn is_good(&self) -> bool {
+        self.is_sound() && self.lacks().is_empty()
+    }
+
+    /// Nothing is wrong.
+    pub(crate) fn is_sound(&self) -> bool {
         self.judged.iter().all(|judged| judged.report.is_sound())
             && self.lost() == 0
             && self.done.failures.is_empty()
-            && self.lacks().is_empty()
+    }
+
+    /// Adds another round with the same arguments.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn add(&mut self, Self { done, judged }: Self) {
+        let all = &mut self.done;
+        all.lives += done.lives;
+        all.kills += done.kills;
+        all.stops += done.stops;
+        all.late_commits = all.late_commits.zip(done.late_commits).map(|(a, b)| a + b);
+        all.failures.extend(done.failures);
+        let faults = all.faults.iter_mut().zip(done.faults);
+        for ((_, sum), (_, count)) in faults.chain(all.needed.iter_mut().zip(done.needed)) {
+            *sum += count;
+        }
+        self.judged.extend(judged);
     }
 
     fn sum(&self, count: impl Fn(&Judged) -> u64) -> u64 {
@@ -71,7 +91,7 @@ impl Verdict {
     }
 
     /// What did not happen, though a run without it is no evidence.
-    fn lacks(&self) -> Vec<&'static str> {
+    pub(crate) fn lacks(&self) -> Vec<&'static str> {
         let needed = [
             ("record", self.sum(|judged| judged.tally.records())),
             ("kill", self.done.kills),

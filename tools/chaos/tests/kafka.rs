@@ -30,7 +30,6 @@ fn run(seconds: u64, rest: &[&str]) -> (HashMap<String, u64>, Option<i32>) {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn killed_and_stopped_members_keep_order_and_lose_nothing() {
-    // In 10 s, one run of eight met no partition that was taken from a stopped member.
     let (counts, code) = run(40, &[]);
     assert_eq!(code, Some(0));
     let needed = [

@@ -65,8 +65,10 @@ pub(crate) struct Kafka {
     plant: Option<Plant>,
 }
 
-/// A run goes on for so long at the most beyond its time to meet a kill and some stops.
-const LEAST_WITHIN: Duration = Duration::from_secs(30);
+/// A run goes on for so long at the most beyond its time to meet the required faults.
+const LEAST_WITHIN: Duration = Duration::from_secs(180);
+/// A required event that is missing from this many rounds no longer occurs, which is a fault.
+const ROUNDS_MAX: u64 = 10;
 /// A run of this length must isolate a group.
 const ISOLATION_SECONDS: u64 = 20;
 /// For the calm at the end, in which all is handled that is left.
@@ -82,7 +84,7 @@ pub(crate) fn run(args: &Kafka) -> Result<bool, BoxError> {
     };
     let seed = args.seed.unwrap_or_else(|| Rng::new().u64(..1 << 32));
     println!("seed={seed}");
-    let interrupt = Interrupt::listen()?;
+    let mut interrupt = Interrupt::listen()?;
     let mut temporary = None;
     let folder = match &args.dir {
         Some(dir) => empty(dir)?,
@@ -91,7 +93,18 @@ pub(crate) fn run(args: &Kafka) -> Result<bool, BoxError> {
             .path()
             .to_owned(),
     };
-    let verdict = Run::begin(args, folder, addresses, seed)?.run(interrupt)?;
+    let mut verdict =
+        Run::begin(args, folder.clone(), addresses.clone(), seed)?.run(&mut interrupt)?;
+    // Some required events depend on timing, and only the combined history shows whether they occurred.
+    for round in 2..=ROUNDS_MAX {
+        if verdict.is_good() || !verdict.is_sound() || interrupt.is_hit() {
+            break;
+        }
+        let seed = seed.wrapping_add(round);
+        println!("round {round} with seed={seed}; still missing: {}", verdict.lacks().join(", "));
+        let folder = empty(&folder.join(format!("round-{round}")))?;
+        verdict.add(Run::begin(args, folder, addresses.clone(), seed)?.run(&mut interrupt)?);
+    }
     println!("{verdict}");
     if let (Some(temporary), false) = (temporary, verdict.is_good()) {
         eprintln!("kept for a look: {}", temporary.keep().display());
@@ -147,7 +160,7 @@ impl<'a> Run<'a> {
         Ok(Self { args, name, broker, letters: Letters::new(letters), supervisor })
     }
 
-    fn run(self, mut interrupt: Interrupt) -> Result<Verdict, BoxError> {
+    fn run(self, interrupt: &mut Interrupt) -> Result<Verdict, BoxError> {
         let mut operator = Operator::new(&self.broker, &self.name, &self.supervisor);
         let bar = ProgressBar::new(self.args.seconds)
             .with_style(ProgressStyle::with_template("{bar:30} {pos}/{len} s  {msg}")?);

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
 use fastrand::Rng;
@@ -28,6 +28,11 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// Not each of them had a partition that others were there to take.
 const STOPS_MIN: u64 = 4;
 
+/// Until so many stopped members have lost a partition, faults wait for rebalances.
+const TAKEOVERS_MIN: u64 = 2;
+/// The longest wait for a rebalance, because the group's other members may be stopped too.
+const REBALANCE_WITHIN: Duration = Duration::from_secs(20);
+
 /// One of each kind but the last, which takes long.
 const ACTIONS_MIN: u64 = 4;
 
@@ -47,6 +52,8 @@ pub(super) struct Supervisor {
     lives: AtomicU64,
     /// Members that stood still for longer than their session, and went on.
     long_stops: AtomicU64,
+    /// Those of them that lost a partition meanwhile.
+    takeovers: AtomicU64,
     /// What the operator has done.
     pub(super) actions: AtomicU64,
     done: Mutex<Done>,
@@ -59,6 +66,7 @@ pub(super) struct TopicHistory {
     /// For the events of the driver and the sink.
     pub(super) recorder: Recorder,
     sink: SocketAddr,
+    fences: Arc<Mutex<sink::Fences>>,
     parts: Mutex<Vec<Part>>,
 }
 
@@ -75,10 +83,11 @@ impl Supervisor {
         let histories = Topic::ALL.into_iter().map(|topic| {
             let path = folder.join(format!("driver-{}.jsonl", topic.name()));
             let recorder = Recorder::create(&path)?.unbuffered().by_clock(clock::now);
-            let sink = sink::serve(&recorder)?;
+            let fences = Arc::default();
+            let sink = sink::serve(&recorder, Arc::clone(&fences))?;
             let member = String::new();
             let parts = Mutex::new(vec![Part { path, member, since: 0, skipped: 0 }]);
-            Ok(TopicHistory { topic, recorder, sink, parts })
+            Ok(TopicHistory { topic, recorder, sink, fences, parts })
         });
         let histories = histories.collect::<io::Result<_>>()?;
         Ok(Self {
@@ -92,6 +101,7 @@ impl Supervisor {
             histories,
             lives: AtomicU64::new(0),
             long_stops: AtomicU64::new(0),
+            takeovers: AtomicU64::new(0),
             actions: AtomicU64::new(0),
             done: Mutex::default(),
         })
@@ -127,6 +137,10 @@ impl Supervisor {
         if !life.process.heard("open", PATIENCE, || false) && !life.process.has_ended()? {
             self.fail(format!("life {} did not join in time", life.number));
         }
+        if let Participant::Member(_) = participant {
+            // On a busy machine, each fault would otherwise restart a rebalance that has not finished.
+            self.await_rebalance(|| self.owned(&life) > 0);
+        }
         match fault {
             Fault::KilledAtStart(time) | Fault::Killed(time) => drop(self.over.wait(time)),
             Fault::KilledWhileStopped(before, time) => {
@@ -145,9 +159,13 @@ impl Supervisor {
             }
             Fault::Stopped(before, time, _) | Fault::Hiccups(before, time) => {
                 self.over.wait(before);
-                self.pause(&life)?;
-                // To the end of the stop, whatever the time is: it is short.
-                std::thread::sleep(time);
+                if matches!((fault, participant), (Fault::Stopped(..), Participant::Member(_))) {
+                    self.pause_until_taken_over(&life, time)?;
+                } else {
+                    self.pause(&life)?;
+                    // To the end of the stop, whatever the time is: it is short.
+                    std::thread::sleep(time);
+                }
                 self.go_on(&life)?;
                 if let Fault::Stopped(.., after) = fault {
                     self.long_stops.fetch_add(1, Ordering::Relaxed);
@@ -171,7 +189,7 @@ impl Supervisor {
             format!("--seed={seed}"),
         ]);
         if self.calm.load(Ordering::Relaxed) && matches!(participant, Participant::Member(_)) {
-            arguments.push("--calm".to_owned());
+            arguments.push("--calm".to_self.owned(life));
         }
         let history = self.history(participant.topic());
         arguments.push(format!("--participant={}", participant.name()));
@@ -221,6 +239,37 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Stops a member for at least `time`. On a busy machine, a rebalance takes longer than that.
+    fn pause_until_taken_over(&self, life: &Running, time: Duration) -> Result<(), BoxError> {
+        self.pause(life)?;
+        let before = self.owned(life);
+        std::thread::sleep(time);
+        self.await_rebalance(|| before == 0 || self.owned(life) < before);
+        if owned() < before {
+            self.takeovers.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The number of partitions that this member was the last to claim.
+    fn owned(&self, life: &Running) -> usize {
+        let (history, name) = (self.history(life.participant.topic()), member_name(life.number));
+        lock(&history.fences).values().filter(|owner| owner.member == name).count()
+    }
+
+    fn await_rebalance(&self, is_done: impl Fn() -> bool) {
+        let until = Instant::now() + REBALANCE_WITHIN;
+        while !is_done() && self.needs_takeovers() && Instant::now() < until {
+            if self.over.wait(Duration::from_millis(100)) {
+                return;
+            }
+        }
+    }
+
+    fn needs_takeovers(&self) -> bool {
+        self.plant.is_none() && self.takeovers.load(Ordering::Relaxed) < TAKEOVERS_MIN
+    }
+
     fn go_on(&self, life: &Running) -> Result<(), BoxError> {
         self.recorder(life.participant).write(&Event::Resume { member: member_name(life.number) });
         Ok(life.process.go_on()?)
@@ -230,6 +279,7 @@ impl Supervisor {
     pub(super) fn has_covered_required_faults(&self) -> bool {
         self.done().kills > 0
             && self.long_stops.load(Ordering::Relaxed) >= STOPS_MIN
+            && !self.needs_takeovers()
             && self.actions.load(Ordering::Relaxed) >= ACTIONS_MIN
     }
 

@@ -93,7 +93,7 @@ impl<'a> Driver<'a> {
     fn new(folder: &'a Path, seed: u64) -> Result<Self, BoxError> {
         let path = folder.join("driver.jsonl");
         let recorder = Recorder::create(&path)?.unbuffered().by_clock(clock::now);
-        let sink = sink::serve(&recorder)?;
+        let sink = sink::serve(&recorder, std::sync::Arc::default())?;
         let parts = vec![Part { path, member: String::new(), since: 0, skipped: 0 }];
         let (random, done) = (Rng::with_seed(seed), Done::default());
         Ok(Self { folder, random, recorder, sink, parts, done, primaries_killed: 0 })
