@@ -228,6 +228,8 @@ def text(x: float, y: float, content: str, anchor: str = "start", colour: str = 
 
 
 def duration(seconds: float) -> str:
+    if seconds < 0.001:
+        return f"{seconds * 1000:.1g} ms"
     return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{round(seconds, 1):,g} s"
 
 
