@@ -189,7 +189,7 @@ impl Supervisor {
             format!("--seed={seed}"),
         ]);
         if self.calm.load(Ordering::Relaxed) && matches!(participant, Participant::Member(_)) {
-            arguments.push("--calm".to_self.owned(life));
+            arguments.push("--calm".to_owned());
         }
         let history = self.history(participant.topic());
         arguments.push(format!("--participant={}", participant.name()));
@@ -245,7 +245,7 @@ impl Supervisor {
         let before = self.owned(life);
         std::thread::sleep(time);
         self.await_rebalance(|| before == 0 || self.owned(life) < before);
-        if owned() < before {
+        if self.owned(life) < before {
             self.takeovers.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
