@@ -6,6 +6,7 @@
 
 use procession::{BoxError, Bulk, CircuitBreaker, Failure, FileLog, Policy, Record, Turn};
 use sqlx::PgPool;
+use sqlx::postgres::PgConnectOptions;
 
 /// The offset makes a repeated or late statement harmless.
 const UPSERT: &str = "INSERT INTO stock SELECT * FROM unnest($1::text[], $2::int[], $3::bigint[])
@@ -16,7 +17,9 @@ const UPSERT: &str = "INSERT INTO stock SELECT * FROM unnest($1::text[], $2::int
 async fn main() -> Result<(), BoxError> {
     let url = std::env::var("PROCESSION_POSTGRES")
         .map_err(|_| "set PROCESSION_POSTGRES to a database's URL")?;
-    let pool = PgPool::connect(&url).await?;
+    // Only the server can end a statement that waits for a lock, and release the other rows.
+    let options = url.parse::<PgConnectOptions>()?.options([("statement_timeout", "5s")]);
+    let pool = PgPool::connect_with(options).await?;
     let table = "CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, level INT CHECK (level >= 0), log_offset BIGINT)";
     sqlx::query(table).execute(&pool).await?;
 

@@ -24,8 +24,9 @@ pub struct LogInfo {
     pub delivers: Durability,
     /// Whether the log assigns a [`Sequence`](crate::Sequence) to every record that has a key.
     pub sequences: bool,
-    /// Whether any record can be read again at any time. Only then may a consumer keep just the
-    /// offsets of a group's long backlog in memory.
+    /// Whether any record can be read again at any time. Only then does a consumer keep just the
+    /// offsets of a group's long backlog in memory while it has room. When bytes are short, it reads
+    /// the payloads of stuck groups again from any log that does not compact.
     pub rereadable: bool,
     /// Whether the log deduplicates the records of idempotent producers; see [`Stamp`](crate::Stamp). If not, it
     /// must refuse stamped batches.

@@ -6,7 +6,7 @@
 //!                               └── its halves, or the turns that are left ─┘
 //! ```
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -63,9 +63,18 @@ pub(super) struct Queue {
     rotation: VecDeque<LaneKey>,
     /// The parts that are granted or running.
     calls: usize,
-    /// Records that go alone. Their attempt does not show that if the failure was not counted.
-    failed: HashSet<RecordId>,
+    /// A record's attempt does not show a failure that was not counted.
+    failed: HashMap<RecordId, Resend>,
     woken: Vec<Ticket>,
+}
+
+/// How a record is sent after a failure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Resend {
+    /// It may have made its whole call fail.
+    Alone,
+    /// It had its own result, so it does not harm other turns.
+    WithRetries,
 }
 
 enum Entry {
@@ -140,11 +149,16 @@ impl Queue {
         now: impl Fn() -> Instant,
     ) -> Ticket {
         let Limits { turns_max, bytes_max, linger } = self.limits;
-        let has_failed = !self.failed.is_empty() && self.failed.remove(&turn.record_id());
-        let is_retry = has_failed || turn.attempt() > 1;
+        let resend =
+            if self.failed.is_empty() { None } else { self.failed.remove(&turn.record_id()) };
+        let (has_failed, is_retry) =
+            (resend == Some(Resend::Alone), resend.is_some() || turn.attempt() > 1);
+        let goes_alone = is_retry && resend != Some(Resend::WithRetries);
         let key = LaneKey { tenant, is_retry };
         let mut open = self.lanes.get(&key).and_then(|lane| lane.open);
-        if let Some(full) = open.take_if(|id| bytes > bytes_max - self.parts[id.0].bytes) {
+        if let Some(full) =
+            open.take_if(|id| goes_alone || bytes > bytes_max - self.parts[id.0].bytes)
+        {
             self.close(full);
         }
         let id = open.unwrap_or_else(|| {
@@ -164,7 +178,7 @@ impl Queue {
         let part = &mut self.parts[id.0];
         part.tickets.push(ticket);
         part.bytes += bytes;
-        if is_retry
+        if goes_alone
             || part.tickets.len() >= turns_max.min(self.concurrency)
             || part.bytes >= bytes_max
         {
@@ -216,7 +230,7 @@ impl Queue {
             self.end(
                 ticket,
                 Err(Failure::postpone(Duration::ZERO)),
-                self.parts[id.0].lane.is_retry,
+                self.parts[id.0].lane.is_retry && self.parts[id.0].has_failed,
             );
         }
         self.parts[id.0].tickets.retain(|it| matches!(self.entries[it.0], Entry::In(..)));
@@ -228,6 +242,7 @@ impl Queue {
     pub(super) fn finish(&mut self, id: PartId, results: Results) -> Option<Failure> {
         let part = self.remove_part(id);
         let key = part.lane.clone();
+        let has_call_succeeded = results.is_ok();
         let results = match results {
             Err(failure) if part.tickets.len() == 1 => Ok(vec![Err(failure)]),
             other => other,
@@ -237,7 +252,7 @@ impl Queue {
             Ok(each) => {
                 let is_transient = each.iter().all(|it| it.as_ref().is_err_and(may_be_outage));
                 for (ticket, result) in part.tickets.iter().zip(each) {
-                    self.end_with_own(*ticket, result, &part);
+                    self.end_with_own(*ticket, result, &part, has_call_succeeded);
                 }
                 (is_transient, None)
             }
@@ -294,9 +309,11 @@ impl Queue {
     /// Returns the failure, unless the turns have got it.
     fn fail_bulk(&mut self, mut part: Part, failure: Failure) -> Option<Failure> {
         if is_wait(&failure) {
+            // The same bulk would form again around a record that postpones it.
+            let go_alone = part.has_failed || failure.is_postponed() && !failure.postpones_tenant();
             let failure = Arc::new(failure.after_first(0));
             for ticket in part.tickets {
-                self.end(ticket, Err(failure_of(Arc::clone(&failure))), part.has_failed);
+                self.end(ticket, Err(failure_of(Arc::clone(&failure))), go_alone);
             }
             return None;
         }
@@ -315,19 +332,35 @@ impl Queue {
         Some(failure)
     }
 
-    fn end_with_own(&mut self, ticket: Ticket, result: Result<(), Failure>, part: &Part) {
-        let goes_alone = result
-            .as_ref()
-            .is_err_and(|it| it.class() == Class::Transient && (part.has_failed || !is_wait(it)));
-        self.end(ticket, result, goes_alone);
+    fn end_with_own(
+        &mut self,
+        ticket: Ticket,
+        result: Result<(), Failure>,
+        part: &Part,
+        has_call_succeeded: bool,
+    ) {
+        if let Err(failure) = &result
+            && failure.class() == Class::Transient
+        {
+            if has_call_succeeded {
+                self.remember(ticket, Resend::WithRetries);
+            } else if part.has_failed || !is_wait(failure) {
+                self.remember(ticket, Resend::Alone);
+            }
+        }
+        self.end(ticket, result, false);
+    }
+
+    fn remember(&mut self, ticket: Ticket, resend: Resend) {
+        if self.failed.len() >= FAILED_MAX {
+            self.failed.clear();
+        }
+        self.failed.insert(self.turn(ticket).record_id(), resend);
     }
 
     fn end(&mut self, ticket: Ticket, result: Result<(), Failure>, goes_alone: bool) {
         if goes_alone {
-            if self.failed.len() >= FAILED_MAX {
-                self.failed.clear();
-            }
-            self.failed.insert(self.turn(ticket).record_id());
+            self.remember(ticket, Resend::Alone);
         }
         self.entries[ticket.0] = Entry::Ended(result);
         self.woken.push(ticket);
@@ -343,9 +376,14 @@ impl Queue {
         lane.failures_in_a_row = PROBE_AFTER;
         for id in lane.ready.clone() {
             // A postponement would restart the time limit of a retry.
-            if self.turn(self.parts[id.0].tickets[0]).attempt() == 1 {
-                for ticket in self.remove_part(id).tickets {
-                    self.end(ticket, Err(Failure::postpone(RETURNED_FOR)), key.is_retry);
+            if self.parts[id.0].tickets.iter().all(|it| self.turn(*it).attempt() == 1) {
+                let part = self.remove_part(id);
+                for ticket in part.tickets {
+                    self.end(
+                        ticket,
+                        Err(Failure::postpone(RETURNED_FOR)),
+                        key.is_retry && part.has_failed,
+                    );
                 }
             }
         }

@@ -147,6 +147,29 @@ fn a_wait_applies_to_all_turns_and_finishes_no_record() {
 }
 
 #[test]
+fn a_record_that_keeps_postponing_its_call_holds_no_other() {
+    let site = Site::new(50, 50);
+    let sink =
+        |it: &Call| if it.has(7) { Err(Failure::postpone(ms(500)).into()) } else { Ok(CALL) };
+    site.during(Bulk::new(50), site.builder(), sink, async |_| site.world.sleep(ms(2000)).await);
+    site.assert_done(49);
+}
+
+#[test]
+fn turns_that_fail_with_their_own_results_are_retried_together() {
+    let (site, calls) = (Site::new(500, 500), Arc::new(AtomicUsize::new(0)));
+    let (consumer, counted) = (site.builder().until_end().build().unwrap(), Arc::clone(&calls));
+    let run = Bulk::new(500).run(consumer, move |turns| {
+        counted.fetch_add(1, SeqCst);
+        let results = turns.iter().map(|it| if it.attempt() == 1 { Err("busy") } else { Ok(()) });
+        std::future::ready(Ok::<_, Failure>(Vec::from_iter(results)))
+    });
+    assert_eq!(site.world.block_on(run).unwrap().records_done, 500);
+    // The jitter spreads the retries over several lingers.
+    assert!(calls.load(SeqCst) < 60, "{calls:?}");
+}
+
+#[test]
 fn halving_pauses_during_an_outage() {
     for hangs in [false, true] {
         let site = Site::new(2000, 2000);

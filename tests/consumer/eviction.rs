@@ -102,6 +102,21 @@ fn a_reloaded_record_is_retried_parked_and_redriven_with_its_own_bytes_and_attem
 }
 
 #[test]
+fn the_records_of_an_isolated_tenant_keep_their_attempts() {
+    let site = Site::new();
+    let builder = site.builder(site.log.clone()).tenant("one", |_| Some("all".into())).until_end();
+    let handler = async |turn: Turn| match site.begin(&turn) && turn.attempt() < 4 {
+        true => Err(long_back_off()),
+        false => Ok(()),
+    };
+    site.world.block_on(builder.run_local(handler)).unwrap();
+    assert_ne!(site.count(|it| matches!(it, Warning::TenantIsolated { .. })), 0);
+    for attempts in site.attempts.borrow().values().take(STUCK) {
+        assert_eq!(attempts, &[1, 2, 3, 4]);
+    }
+}
+
+#[test]
 fn records_that_the_log_may_remove_keep_their_payloads() {
     let (mut compacted, mut expiring) = (CleanupPolicy::default(), CleanupPolicy::default());
     (compacted.compacts, expiring.retain_for) = (true, Some(ms(100_000)));

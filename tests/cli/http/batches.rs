@@ -162,7 +162,7 @@ fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
 
 #[test]
 fn an_endpoint_that_does_not_know_batches_is_an_outage() {
-    for (code, remedy) in [(200, "answer a batch with 204"), (415, "remove --http-batch")] {
+    for (code, remedy) in [(200, "read the array of events"), (415, "remove --http-batch")] {
         let (folder, server) = (filled(5, 1), Server::start(move |_| reply(code, "", "OK")));
         let sidecar = Sidecar::start(&folder, &consume(&server, &format!("{BATCH} --attempts 1")));
         sidecar.wait_for(remedy);
@@ -170,6 +170,14 @@ fn an_endpoint_that_does_not_know_batches_is_an_outage() {
         let repaired = Server::start(|_| status(204));
         to_end(&folder, &repaired, BATCH).ok();
         assert_eq!(repaired.requests().iter().flat_map(events).count(), 5);
+    }
+}
+
+#[test]
+fn answers_that_may_come_from_a_receiver_of_single_events_are_reported() {
+    for (code, remedy) in [(204, "prefer `statuses`"), (400, "remove --http-batch")] {
+        let ended = to_end(&filled(2, 1), &Server::start(move |_| status(code)), BATCH);
+        assert!(ended.err.contains(remedy), "{ended:?}");
     }
 }
 

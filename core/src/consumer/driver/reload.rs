@@ -77,12 +77,12 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
             engine.config.rekey(&mut chunk.records);
             return engine.update(|state, effects| state.reloaded(claim, chunk, now, effects));
         }
-        Ok(_) => {
-            let hint = "the record was deleted while it waited; increase retention, or set `out_of_range` to skip it";
+        Err(error) if error.kind() != ErrorKind::Trimmed => error,
+        _ => {
+            let hint = "the record was deleted or compacted while it waited; keep records for longer, or set `out_of_range` to skip it";
             let error = engine.config.error(ErrorKind::Trimmed).in_partition(partition);
             error.at_offset(offset).with_hint(hint)
         }
-        Err(error) => error,
     };
     if !is_wanted() {
         // The new owner of the partition may have handled the record.

@@ -172,7 +172,8 @@ impl fmt::Display for Warning {
                 f,
                 "partition {partition}: {groups} blocked or retrying keys hold {records} \
                  records, over half of its share of the budget; other keys stall when it is full, unless \
-                 these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
+                 these can be isolated, or read again from a log without compaction; fix the failures, \
+                 raise `budget` or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;

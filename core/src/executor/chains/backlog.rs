@@ -126,7 +126,13 @@ impl Chains {
         live.cursors.took(index, offset, chain, tenant.as_ref());
         let entry = live.window.deliver_detached(offset);
         self.append(slot, entry, stored, lookup, bytes, now);
-        if evicts && let Some(live) = self.claims.live_mut(slot) {
+        let Some(live) = self.claims.live_mut(slot) else { return true };
+        if !live.dropped_attempts.is_empty()
+            && let Some(attempts) = live.dropped_attempts.remove(&offset)
+        {
+            live.entries.get_mut(entry).set_attempts(attempts);
+        }
+        if evicts {
             live.held.bytes -= live.entries.evict(entry);
             live.cursors.evicted(index, bytes);
             if live.cursors.is_tenant(index) {

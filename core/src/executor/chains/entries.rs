@@ -336,6 +336,10 @@ impl Entry {
         self.flags / ATTEMPT
     }
 
+    pub(super) const fn set_attempts(&mut self, attempts: u32) {
+        self.flags = attempts * ATTEMPT + self.flags % ATTEMPT;
+    }
+
     /// Counts an attempt, saturating at about 33 million.
     pub(super) const fn count_attempt(&mut self) {
         if self.flags < u32::MAX - ATTEMPT {

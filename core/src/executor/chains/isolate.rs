@@ -215,7 +215,11 @@ impl Chains {
         }
         let live = self.claims.live_mut(it.slot)?;
         let first = live.entries.first(std::mem::replace(&mut it.tail, NIL));
-        self.loading.remove(&(it.slot, live.window.offset(first)));
+        let (offset, attempts) = (live.window.offset(first), live.entries.get(first).attempts());
+        self.loading.remove(&(it.slot, offset));
+        if attempts > 0 {
+            live.dropped_attempts.insert(offset, attempts);
+        }
         let dropped = live.release_detached(first, std::mem::take(&mut it.len));
         self.held = self.held.minus_exact(dropped);
         it.leave_tenant_cursor();

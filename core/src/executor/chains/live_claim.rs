@@ -1,5 +1,7 @@
 //! The records, read window and progress of one claim.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
 use super::chain::{Chain, ChainTable};
@@ -29,6 +31,8 @@ pub(super) struct LiveClaim {
     /// Indexed by the window's slots.
     pub(super) entries: Entries,
     pub(super) cursors: Cursors,
+    /// Of the failed records that an isolated tenant has left in the log, until they are read again.
+    pub(super) dropped_attempts: HashMap<Offset, u32>,
     pub(super) monitor: LagMonitor,
     pub(super) search: WindowSearch,
     pub(super) horizon: Horizon,
@@ -123,6 +127,7 @@ impl LiveClaim {
             limit: limit.with_cursors(cursors.indexes().len()),
             window: OffsetWindow::new(others),
             entries: Entries::default(),
+            dropped_attempts: HashMap::new(),
             cursors,
             monitor: LagMonitor::default(),
             search: WindowSearch::default(),

@@ -548,7 +548,7 @@ fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32
         "the process ended {crashes} times while the redrives of this partition made no progress; redrive one \
          group at a time to find the record, then skip or supersede it"
     );
-    Warning::Failed { partition, offset, group, becomes: "waits on in its log", error }
+    Warning::Failed { partition, offset, group, becomes: "remains a dead letter", error }
 }
 
 /// Whether a dead letter was written under another key extractor. The key reveals one that kept its name.

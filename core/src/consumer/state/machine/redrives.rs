@@ -93,7 +93,8 @@ impl State {
         if let Some((kind, exhausted)) = end.stays.zip(ended.exhausted) {
             let Exhausted { claim, offset, group, cause, .. } = *exhausted;
             observe(&self.config, claim, |it| it.removed(offset, group.as_ref(), kind, "again"));
-            let (partition, becomes, error) = (claim.partition, "waits on in its log", cause.error);
+            let (partition, becomes, error) =
+                (claim.partition, "remains a dead letter", cause.error);
             self.update_holds(&[Scope { partition, key: group.clone() }]);
             effects.warnings.push(Warning::Failed { partition, offset, group, becomes, error });
         }

@@ -47,6 +47,7 @@ pub(crate) struct Endpoint {
     /// Whether any request has succeeded, which proves that the URL is right.
     has_accepted: AtomicBool,
     has_warned_of_202: AtomicBool,
+    has_warned_of_204: AtomicBool,
     cut_off: Throttle,
     waits: Throttle,
     is_shutting_down: AtomicBool,
@@ -75,6 +76,7 @@ impl Endpoint {
             serial: AtomicU64::new(1),
             has_accepted: AtomicBool::new(false),
             has_warned_of_202: AtomicBool::new(false),
+            has_warned_of_204: AtomicBool::new(false),
             cut_off: Throttle::default(),
             waits: Throttle::default(),
             is_shutting_down: AtomicBool::new(false),
@@ -239,11 +241,25 @@ impl Endpoint {
         let has_statuses = answer.status.is_success() && answer.status != StatusCode::NO_CONTENT;
         let statuses = has_statuses.then(|| batch::answers(answer)).transpose().map_err(|problem| {
             let cause = format!(
-                r#"{}; that body is {problem}: answer a batch with 204, or with {{"statuses": [{{"recordid": "…", "status": 200}}]}}"#,
+                r#"{}; that body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
                 self.describe(answer)
             );
             if self.has_accepted.load(Relaxed) { Failure::transient(cause) } else { self.unavailable(cause) }
         })?;
+        if !self.has_accepted.load(Relaxed) && Meaning::of(answer, false) == Meaning::Permanent {
+            return Err(Failure::permanent(format!(
+                "{}; no batch has succeeded yet: if the endpoint takes only single events, remove --http-batch",
+                self.describe(answer)
+            )));
+        }
+        if answer.status == StatusCode::NO_CONTENT && !self.has_warned_of_204.swap(true, Relaxed) {
+            note(&format!(
+                "{} answered a batch with 204, which finishes all its records even if it has not read them; Express \
+                 ignores {} by default, so prefer `statuses`",
+                self.url,
+                batch::MEDIA_TYPE
+            ));
+        }
         self.judge(answer, first, started).map(|()| statuses)
     }
 

@@ -13,6 +13,7 @@ mod rotation;
 mod service;
 mod statuses;
 mod structured;
+mod threads;
 mod throttle;
 mod url;
 
@@ -21,13 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use procession::{Bulk, Consumer, Error, Summary, Tokio};
-use tokio::runtime::{self, Runtime};
 
 use self::credentials::{CredentialArgs, Credentials};
 pub(super) use self::credentials::{SECRET_VARIABLE, TOKEN_VARIABLE};
 use self::endpoint::Endpoint;
 pub(super) use self::event::EventSettings;
 use self::event::Events;
+use self::threads::Threads;
 use self::url::{Url, UrlParser};
 use crate::error::CliError;
 
@@ -74,18 +75,15 @@ impl HttpArgs {
         });
         let events = Events::new(subscription, events);
         let endpoint = Endpoint::new(url, events, credentials, timeout, subscription)?;
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(threads)
-            .enable_all()
-            .build()
-            .map_err(|e| format!("cannot start the HTTP client: {e}"))?;
-        Ok(Some(Push { runtime, endpoint: Arc::new(endpoint), bulk }))
+        let threads =
+            Threads::start(threads).map_err(|e| format!("cannot start the HTTP client: {e}"))?;
+        Ok(Some(Push { threads, endpoint: Arc::new(endpoint), bulk }))
     }
 }
 
 /// The endpoint, and the threads that call it.
 pub(super) struct Push {
-    runtime: Runtime,
+    threads: Threads,
     endpoint: Arc<Endpoint>,
     bulk: Option<Bulk>,
 }
@@ -93,7 +91,7 @@ pub(super) struct Push {
 impl Push {
     /// For the consumer's workers, whose requests need tokio.
     pub(super) fn runtime(&self) -> Tokio {
-        Tokio::from(self.runtime.handle().clone())
+        Tokio::from(self.threads.handle().clone())
     }
 
     pub(super) const fn sends_batches(&self) -> bool {
@@ -105,16 +103,13 @@ impl Push {
     }
 
     pub(super) async fn run(self, consumer: Consumer) -> Result<Summary, Error> {
-        let Self { runtime, endpoint, bulk } = self;
-        runtime.spawn(endpoint.service().watch(consumer.handle()));
-        let result = match bulk {
+        let Self { threads, endpoint, bulk } = self;
+        threads.handle().spawn(endpoint.service().watch(consumer.handle()));
+        match bulk {
             Some(bulk) => {
                 bulk.run(consumer, move |turns| Arc::clone(&endpoint).post_batch(turns)).await
             }
             None => consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await,
-        };
-        // A name lookup cannot be cancelled.
-        runtime.shutdown_background();
-        result
+        }
     }
 }
