@@ -14,7 +14,7 @@ use procession_sim::Machine;
 use procession_testkit::hooked::{Call, Hooked};
 
 use super::case::{
-    BUDGET_BYTES, Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting,
+    BUDGET_BYTES, Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting, Step,
     TenantFunction,
 };
 use super::world::World;
@@ -54,8 +54,10 @@ impl Logs {
             (source.clone(), Arc::clone(runtime), case.stuck_keys() >= LARGE_KEYS);
         let exceeds_bytes = (case.records() * case.record_bytes) as u64 > BUDGET_BYTES;
         let read = if exceeds_bytes { RELOAD_CALL } else { LARGE_CALL };
+        // `Hooked` forwards no barriers. These cases have few keys.
+        let resizes = case.steps.iter().any(|step| matches!(step, Step::Resize(_)));
         let subscribe = move || {
-            if !is_large && !exceeds_bytes {
+            if resizes || !is_large && !exceeds_bytes {
                 return log.subscribe(SUBSCRIPTION);
             }
             let store = Hooked::new(log.store()).delay(Call::Commit, &runtime, LARGE_CALL);
