@@ -57,6 +57,7 @@ async fn fill(args: &Args, log: &AnyLog) -> Result<(), BoxError> {
     Ok(stream::iter(sends).buffered(128).map_ok(drop).try_collect().await?)
 }
 
+#[expect(clippy::future_not_send, reason = "it runs on the main thread")]
 async fn consume(args: &Args, log: &AnyLog) -> Result<(), BoxError> {
     let mut builder = log.subscribe("stuck").retry(Retry::unlimited()).until_end();
     if let Some(location) = &args.overflow {
