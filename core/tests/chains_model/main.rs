@@ -86,6 +86,8 @@ struct Waiting {
     offset: u64,
     attempts: u32,
     body: bool,
+    /// Its body counts against the share for reloads, and not against the credit.
+    reloaded: bool,
     /// It must be diverted.
     diverted: bool,
 }

@@ -81,7 +81,13 @@ impl World {
                 group.begins(self.now);
             }
             let offset = stored.offset.get();
-            group.waiting.push(Waiting { offset, attempts: 0, body, diverted: false });
+            group.waiting.push(Waiting {
+                offset,
+                attempts: 0,
+                body,
+                reloaded: false,
+                diverted: false,
+            });
         }
     }
 
@@ -111,6 +117,7 @@ impl World {
             assert!(group.loading && group.waiting[0].offset == offset, "{}", self.at);
             group.loading = false;
             group.waiting[0].body = true;
+            group.waiting[0].reloaded = true;
         }
     }
 
@@ -167,7 +174,7 @@ impl World {
         let groups = self.groups.iter().filter(|(name, _)| name.partition() == p);
         let held = groups.flat_map(|(_, group)| &group.waiting).map(|waiting| {
             let bytes = self.record(p, waiting.offset).record.size_bytes() as u64;
-            Budget::new(1, if waiting.body { bytes } else { 0 })
+            Budget::new(1, if waiting.body && !waiting.reloaded { bytes } else { 0 })
         });
         self.owned[p].as_ref().unwrap().delivered.minus(held.fold(Budget::ZERO, Budget::plus))
     }
