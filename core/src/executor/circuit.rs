@@ -277,3 +277,12 @@ impl Open {
         grown.min(longest).min(BACK_OFF_MAX).max(probe_every)
     }
 }
+
+/// Where the next probe looks among `count` places. The samples begin at 0, and are spread evenly however many are `taken`.
+pub(crate) const fn sample_below(count: u64, taken: &mut u32) -> u64 {
+    /// 2^32 over the golden ratio.
+    const GOLDEN: u32 = 0x9e37_79b9;
+    let fraction = taken.wrapping_mul(GOLDEN);
+    *taken = taken.wrapping_add(1);
+    ((count as u128 * fraction as u128) >> 32) as u64
+}

@@ -15,7 +15,7 @@ mod turn;
 mod window;
 
 pub use chains::{Chains, ChainsOptions};
-pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules, Fate};
+pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules, Fate, sample_below};
 pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
 pub(crate) use extended::ExtendedExecutor;
 pub use hold::Hold;

@@ -109,14 +109,16 @@ async fn read(
         engine.update(|state, effects| state.admit_backlog(claim, from, chunk, now, effects));
     }
     if unserved.len() == reads.len() {
-        let error = engine.config.error(ErrorKind::Unavailable);
-        return Err(
-            error.with_hint("the log returned nothing for offsets that it has delivered before")
-        );
+        return Err(empty_read(engine));
     }
     // A log that answers at once must not keep the driver's other loops from running.
     yield_now().await;
     Ok(())
+}
+
+pub(super) fn empty_read(engine: &Engine) -> Error {
+    let error = engine.config.error(ErrorKind::Unavailable);
+    error.with_hint("the log returned nothing for offsets that it has delivered before")
 }
 
 /// Applies `out_of_range` to the cursors that retention has passed.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::FutureExt;
 
-use super::catch_up::last_quarter_end;
+use super::catch_up::{empty_read, last_quarter_end};
 use super::wait::{retry, run_jobs};
 use crate::ErrorKind;
 use crate::consumer::engine::Engine;
@@ -65,10 +65,8 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
     let request = async || {
         let chunks = log.read(&wants, max).await?;
         // Only an answer that passes the offset shows that its record is gone.
-        chunks.into_iter().find(|chunk| offset < chunk.next).ok_or_else(|| {
-            let error = engine.config.error(ErrorKind::Unavailable).in_partition(partition);
-            error.with_hint("the log returned nothing for offsets that it has delivered before")
-        })
+        let chunk = chunks.into_iter().find(|chunk| offset < chunk.next);
+        chunk.ok_or_else(|| empty_read(engine).in_partition(partition))
     };
     let read = retry(engine, is_wanted, warning, || request().boxed()).await;
     let now = engine.runtime.now();

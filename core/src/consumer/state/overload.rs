@@ -21,6 +21,9 @@ const TIMED_OUT_MAX: usize = 100_000;
 pub(super) struct Overload {
     /// The latest start of a turn that has succeeded.
     newest_success: Option<Instant>,
+    /// The hashes of the groups that have timed out and not succeeded since. They outlast a limit, or under the next
+    /// one each hung group would take the place of the others again.
+    groups: HashSet<u64>,
     limit: Option<Box<Limit>>,
 }
 
@@ -31,11 +34,9 @@ struct Limit {
     timeout: Duration,
     /// While only one tenant has had timeouts, the limit applies to that alone.
     tenant: Option<GroupKey>,
-    /// The hashes of the groups that have timed out and not succeeded since.
-    groups: HashSet<u64>,
-    /// The same for tenants, if a new record of theirs has timed out under this limit.
+    /// The tenants of which a new record has timed out under this limit, and none has succeeded since.
     tenants: HashSet<GroupKey>,
-    /// Their running turns.
+    /// The running turns of such tenants and groups.
     running: HashSet<TurnId>,
     /// Those may hang. That is false once one of them has succeeded, until nothing succeeds during a timeout.
     may_hang: bool,
@@ -80,10 +81,11 @@ impl Overload {
         is_retry: bool,
         now: Instant,
     ) -> Option<Duration> {
-        let limit = self.limit.as_mut().filter(|it| it.has_timed_out(group, tenant))?;
+        let has_timed_out = self.groups.contains(&group);
+        let limit = self.limit.as_mut().filter(|it| it.restricts(has_timed_out, tenant))?;
         let delay = (limit.timeout / 4).max(Duration::from_millis(1));
         let is_full = limit.running.len() >= limit.turns as usize;
-        if is_retry || limit.groups.contains(&group) {
+        if is_retry || has_timed_out {
             return (is_full || limit.reserved_until.is_some_and(|at| now < at)).then_some(delay);
         }
         if is_full {
@@ -93,7 +95,8 @@ impl Overload {
     }
 
     pub(super) fn started(&mut self, turn: TurnId, group: u64, tenant: Option<&GroupKey>) {
-        if let Some(limit) = self.limit.as_mut().filter(|it| it.has_timed_out(group, tenant)) {
+        let has_timed_out = self.groups.contains(&group);
+        if let Some(limit) = self.limit.as_mut().filter(|it| it.restricts(has_timed_out, tenant)) {
             limit.running.insert(turn);
         }
     }
@@ -119,7 +122,7 @@ impl Overload {
         let was_queued = self.newest_success.is_none_or(|start| start <= later(since, timeout / 4));
         let is_new = self.limit.is_none() && was_queued && !is_alone && turns < concurrency as f64;
         if is_new {
-            let (groups, tenants, running) = Default::default();
+            let (tenants, running) = Default::default();
             self.limit = Some(Box::new(Limit {
                 since: now,
                 may_hang: true,
@@ -127,20 +130,24 @@ impl Overload {
                 turns,
                 timeout,
                 tenant: tenant.cloned(),
-                groups,
                 tenants,
                 running,
             }));
         }
+        if self.groups.len() == TIMED_OUT_MAX {
+            // Those that went to the failure policy never succeed.
+            self.groups.clear();
+        }
+        let is_first = self.groups.insert(group);
         let limit = self.limit.as_mut()?;
         limit.may_hang |= successes == 0 || !was_queued;
         if was_queued {
             (limit.turns, limit.timeout) = (limit.turns.min(turns), timeout);
             limit.tenant.take_if(|only| Some(&*only) != tenant);
         }
-        if limit.groups.len() < TIMED_OUT_MAX
+        if is_first
+            && limit.tenants.len() < TIMED_OUT_MAX
             && (limit.tenant.is_none() || limit.tenant.as_ref() == tenant)
-            && limit.groups.insert(group)
             && since >= limit.since
         {
             limit.tenants.extend(tenant.cloned());
@@ -158,8 +165,9 @@ impl Overload {
         now: Instant,
     ) {
         self.newest_success = self.newest_success.max(Some(since));
+        let had_timed_out = !self.groups.is_empty() && self.groups.remove(&group());
         let Some(limit) = &mut self.limit else { return };
-        limit.may_hang &= !limit.groups.remove(&group());
+        limit.may_hang &= !(had_timed_out && limit.restricts(true, tenant));
         if let Some(tenant) = tenant {
             limit.tenants.remove(tenant);
         }
@@ -182,8 +190,11 @@ impl Limit {
         (self.turns as usize).max(self.running.len() + usize::from(self.may_hang))
     }
 
-    fn has_timed_out(&self, group: u64, tenant: Option<&GroupKey>) -> bool {
-        self.groups.contains(&group)
-            || self.tenant.is_none() && tenant.is_some_and(|it| self.tenants.contains(it))
+    /// Whether a turn may not use the extra place.
+    fn restricts(&self, has_group_timed_out: bool, tenant: Option<&GroupKey>) -> bool {
+        match &self.tenant {
+            Some(only) => has_group_timed_out && tenant == Some(only),
+            None => has_group_timed_out || tenant.is_some_and(|it| self.tenants.contains(it)),
+        }
     }
 }

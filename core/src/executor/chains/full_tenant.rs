@@ -1,6 +1,7 @@
 //! Observes an isolated tenant, and applies the [decision](super::plan::full_tenant) on how it reads past stuck records.
 
 use super::Chains;
+use super::evict::Activity;
 use super::plan::full_tenant::{Observed, cursors_for_others};
 use super::timers::Nanos;
 use crate::types::Offset;
@@ -37,10 +38,19 @@ impl Chains {
         is_busy: bool,
         now: Nanos,
     ) -> Option<Observed> {
-        let (cursors, tenants) = (&self.claims.live(slot)?.cursors, self.tenants.as_ref()?);
+        let (live, tenants) = (self.claims.live(slot)?, self.tenants.as_ref()?);
+        let cursors = &live.cursors;
         let id = cursors.tenant_chains(index).next().map(|chain| tenants.of(chain));
         let is_postponed =
             |id| tenants.is_postponed(id) || tenants.doubted_until(id, now).is_some();
+        // If retries keep all the tenant's workers busy, some of them are always ready.
+        let is_stuck = |chain| {
+            live.head(self.groups.get(chain)).is_retry()
+                || self.activity(live, chain, is_busy) == Activity::Waits
+        };
+        let is_full = cursors.is_tenant_full(index);
+        let has_only_retries =
+            |id| is_full && !tenants.is_stopped(id) && cursors.tenant_chains(index).all(is_stuck);
         Some(Observed {
             held: cursors.held_by(index),
             loan: cursors.loan(index),
@@ -48,8 +58,8 @@ impl Chains {
             state: id.map(|id| tenants.state(id)),
             is_postponed: id.is_some_and(is_postponed),
             is_behind: cursors.is_behind(index),
-            is_full: cursors.is_tenant_full(index),
-            has_untried: id.is_some_and(|id| tenants.has_untried(id)),
+            is_full,
+            has_untried: id.is_some_and(|id| tenants.has_untried(id) && !has_only_retries(id)),
             are_workers_busy: is_busy,
         })
     }

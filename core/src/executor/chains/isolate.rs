@@ -39,8 +39,11 @@ impl Chains {
         let Some(live) = self.claims.live(slot) else { return 0 };
         let max = self.isolated_max.min(live.limit.cursors_max());
         let stuck = || {
+            // If no turn can start, the ready chains wait for the limits of their tenants.
+            let is_busy = self.has_ready();
             let is_stuck = |live, chain| {
-                self.groups.get(chain).len > 0 && self.activity(live, chain, true) != Activity::Runs
+                self.groups.get(chain).len > 0
+                    && self.activity(live, chain, is_busy) != Activity::Runs
             };
             let mut stuck = chains.filter(|chain| is_stuck(live, *chain)).count();
             for other in self.isolating.iter().filter_map(|slot| self.claims.live(*slot)) {

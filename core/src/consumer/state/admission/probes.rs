@@ -6,13 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::executor::{Turn, TurnId};
+use crate::executor::{Turn, TurnId, sample_below};
 use crate::types::{Offset, PartitionId};
 
 /// This many of the latest turns are remembered as such.
 const ARRIVALS_MAX: usize = 1024;
-/// 2^32 over the golden ratio. Its multiples are spread evenly, however many are taken.
-const GOLDEN: u32 = 0x9e37_79b9;
 const FIRST_TURN: TurnId = TurnId { index: 0, generation: 0 };
 const LAST_TURN: TurnId = TurnId { index: u32::MAX, generation: u32::MAX };
 
@@ -119,9 +117,8 @@ impl Probes {
     /// The first sample is the oldest turn.
     fn sample(&mut self) -> Option<Place> {
         let ((partition, from, _), (_, to, _)) = self.ends_after(self.sampled_in)?;
-        let fraction = u128::from(self.samples.wrapping_mul(GOLDEN));
-        (self.samples, self.sampled_in) = (self.samples.wrapping_add(1), Some(partition));
-        let offset = from.get() + ((u128::from(to.get() - from.get()) * fraction) >> 32) as u64;
+        self.sampled_in = Some(partition);
+        let offset = from.get() + sample_below(to.get() - from.get(), &mut self.samples);
         Some(*self.untried.range((partition, Offset::new(offset), FIRST_TURN)..).next()?.0)
     }
 

@@ -6,7 +6,7 @@ use super::State;
 use crate::consumer::attempt::Running;
 use crate::consumer::observe::observe;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{ExtendedExecutor, Fate, Turn, Verdict};
+use crate::executor::{ExtendedExecutor, Fate, Turn};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::GroupKey;
@@ -60,9 +60,7 @@ impl State {
         match of_tenant.or_else(|| self.admission.fate(&turn, now)) {
             None => return Some(turn),
             Some(Fate::Policy(error)) => self.fail_untried(turn, &error, now, effects),
-            Some(Fate::Wait(until)) => {
-                self.complete(turn.id(), Verdict::again(until, false), now, effects);
-            }
+            Some(Fate::Wait(until)) => self.put_off(&turn, until, now, effects),
         }
         None
     }

@@ -24,7 +24,7 @@ pub(crate) struct Observed {
     /// It has more records in the log, and whether it lacks room for them.
     pub(crate) is_behind: bool,
     pub(crate) is_full: bool,
-    /// A group is ready that has not failed under its open circuit breaker.
+    /// A group is ready, and not all have failed.
     pub(crate) has_untried: bool,
     pub(crate) are_workers_busy: bool,
 }

@@ -24,6 +24,8 @@ use crate::types::{GroupCursor, GroupKey, Offset, TenantRule};
 
 /// The rank of a tenant that waits for a shared probe. They come last, in rotation.
 const PROBING: Usage = Usage::MAX;
+/// If this many samples find no tenant, the first in the queue is next.
+const SAMPLES_MAX: usize = 32;
 /// After a postponement, a tenant's turns have this long to show whether it is postponed again.
 const ANSWER_WITHIN: Nanos = 5_000_000_000;
 
@@ -297,6 +299,7 @@ impl Tenants {
         if rank != PROBING {
             self.floor = self.floor.max(rank);
         }
+        let id = self.sample_in_outage().unwrap_or(id);
         let Tenant { ready, circuit, loaded, .. } = &mut self.all[id as usize];
         let is_ready =
             |it: &u32| self.of_chain[*it as usize] == id && groups.get(*it).state == State::Ready;
@@ -311,6 +314,17 @@ impl Tenants {
         };
         self.update(id);
         chain
+    }
+
+    /// In an outage, the queued tenants that have not failed are tried in a scattered order. Timeouts may have left
+    /// one worker, and each hung tenant at the front of the queue would keep that for a whole timeout.
+    fn sample_in_outage(&mut self) -> Option<u32> {
+        let outage = self.outage.as_mut()?;
+        let is_untried = |id: &usize| {
+            let Tenant { place, circuit, share, .. } = &self.all[*id];
+            place.is_some() && !circuit.is_open() && share.running() == 0
+        };
+        (0..SAMPLES_MAX).map(|_| outage.sample(self.all.len())).find(is_untried).map(|id| id as u32)
     }
 
     /// As [`Ready::records`], for the tenants that may start a turn.
