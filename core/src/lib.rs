@@ -43,6 +43,7 @@ mod resize;
 mod router;
 mod runtime;
 mod signal;
+mod sorted_map;
 mod store;
 mod sync;
 #[cfg(feature = "opentelemetry")]

@@ -17,6 +17,7 @@ use super::scan::{append_all, append_one, end_of, for_each};
 use super::selector::{Listed, Whose};
 use super::tenants::{StoredTenant, Tenancy, TenantFunctions};
 use crate::log::{Log, Position};
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{GroupKey, LetterKind, Offset, Partition, Stored, TenantRule, UNKEYED_GROUP};
 use crate::{Error, ErrorKind};
@@ -635,7 +636,7 @@ impl Letters {
     }
 
     /// The end of each partition. A call sees and affects nothing beyond them.
-    async fn ends(&self) -> Result<BTreeMap<Partition, Offset>, Error> {
+    async fn ends(&self) -> Result<SortedMap<Partition, Offset>, Error> {
         // Not `readable_partitions`: another process may have added some.
         Ok((0..).map(Partition::new).zip(self.log.ends(Position::End).await?).collect())
     }

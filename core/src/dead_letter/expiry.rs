@@ -4,13 +4,13 @@
 //! needs. That is a *release*: a snapshot with a header. Any reader can add those up, also for subscriptions that are
 //! stopped. A released record is never needed again, so an outdated result is safe.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::control::ControlRecord;
 use super::letter::Letter;
 use crate::log::{CleanupPolicy, Log};
+use crate::sorted_map::SortedMap;
 use crate::store::{Key, OffsetStore};
 use crate::types::{Epoch, Offset, Record, Stored};
 
@@ -38,7 +38,7 @@ pub(super) fn is_release(control: &Stored) -> bool {
 /// What the source partitions need in one partition of a dead-letter log.
 #[derive(Default)]
 pub(crate) struct Needed {
-    origins: BTreeMap<Key, Origin>,
+    origins: SortedMap<Key, Origin>,
     seen: Range<Offset>,
 }
 
@@ -60,7 +60,7 @@ impl Needed {
     /// Returns the offset to read next, given the log's `earliest`. Starts again if retention has moved that.
     pub(crate) fn resume(&mut self, earliest: Offset) -> Offset {
         if self.seen.start != earliest {
-            *self = Self { origins: BTreeMap::new(), seen: earliest..earliest };
+            *self = Self { origins: SortedMap::new(), seen: earliest..earliest };
         }
         self.seen.end
     }
@@ -71,9 +71,9 @@ impl Needed {
         self.seen.end = at.after();
         let new = || Origin { from: at, last_letter: None, epoch: None };
         if let Some(letter) = Letter::read(stored) {
-            self.origins.entry((*letter.origin).clone()).or_insert_with(new).last_letter = Some(at);
+            self.origins.get_or_insert_with((*letter.origin).clone(), new).last_letter = Some(at);
         } else if let Some((key, control)) = ControlRecord::read(stored) {
-            let origin = self.origins.entry(key).or_insert_with(new);
+            let origin = self.origins.get_or_insert_with(key, new);
             match control {
                 ControlRecord::Claimed { epoch } => origin.epoch = origin.epoch.max(Some(epoch)),
                 ControlRecord::Snapshot { from, .. } if is_release(stored) => {

@@ -19,6 +19,7 @@ use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use super::summary::{Epochs, Summary};
 use super::tenants::with_tenant_function;
 use crate::log::{Log, Position};
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Record, Stored};
 use crate::{Error, ErrorKind};
@@ -372,7 +373,7 @@ struct Indexes {
     all: Vec<Loading>,
     by_key: HashMap<Arc<Key>, usize>,
     /// The highest offset read in each partition that is not a control record.
-    last_letters: BTreeMap<Partition, Offset>,
+    last_letters: SortedMap<Partition, Offset>,
 }
 
 struct Loading {
@@ -414,7 +415,7 @@ struct Searched {
 impl Indexes {
     async fn read(log: &dyn Log, all: Vec<Loading>) -> Result<Vec<Loading>, Error> {
         let by_key = all.iter().map(|it| Arc::clone(&it.request.key)).zip(0..).collect();
-        let mut indexes = Self { all, by_key, last_letters: BTreeMap::new() };
+        let mut indexes = Self { all, by_key, last_letters: SortedMap::new() };
         let searched = indexes.find_starts(log).await?;
         indexes.read_control_records(log, searched).await?;
         indexes.read_letters(log).await?;
@@ -459,7 +460,7 @@ impl Indexes {
         searched: Searched,
     ) -> Result<(), Error> {
         let mut spans = self.spans(|_| true);
-        for (partition, span) in &mut spans {
+        for (partition, span) in spans.iter_mut() {
             span.end = searched.from.get(partition).copied().unwrap_or(span.end);
         }
         each_in(log, spans, |partition, stored| {
@@ -521,7 +522,7 @@ impl Indexes {
         stored: &Stored,
     ) -> Option<(usize, ControlRecord)> {
         let Some((key, control)) = ControlRecord::read(stored) else {
-            let last = self.last_letters.entry(partition).or_default();
+            let last = self.last_letters.get_or_insert_default(partition);
             *last = stored.offset.max(*last);
             return None;
         };
@@ -541,7 +542,7 @@ impl Indexes {
         let mut spans = Spans::new();
         for loading in self.all.iter().filter(|loading| select(loading)) {
             let Range { start, end } = loading.span();
-            let span = spans.entry(loading.request.partition).or_insert(start..end);
+            let span = spans.get_or_insert_with(loading.request.partition, || start..end);
             *span = span.start.min(start)..span.end.max(end);
         }
         spans

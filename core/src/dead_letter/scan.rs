@@ -1,11 +1,12 @@
 //! Reads ranges of a log and writes single records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::future::join;
 
 use crate::log::{Batch, Chunk, Log, Outcome, Position, Want};
+use crate::sorted_map::SortedMap;
 use crate::types::{Budget, Offset, Partition, Record, Stored};
 use crate::{Error, ErrorKind};
 
@@ -17,20 +18,20 @@ const APPEND_RECORDS_MAX: usize = 1024;
 const SINGLE_QUERIES_MAX: usize = 8;
 
 /// The offsets to read in each partition.
-pub(crate) type Spans = BTreeMap<Partition, Range<Offset>>;
+pub(crate) type Spans = SortedMap<Partition, Range<Offset>>;
 
 /// The offset at `position` in each of `partitions`.
 pub(crate) async fn offsets_of(
     log: &dyn Log,
     partitions: BTreeSet<Partition>,
     position: Position,
-) -> Result<BTreeMap<Partition, Offset>, Error> {
+) -> Result<SortedMap<Partition, Offset>, Error> {
     // An error may concern another partition. If not, the single query below returns it.
     let all = match partitions.len() > SINGLE_QUERIES_MAX {
         true => log.ends(position).await.unwrap_or_default(),
         false => Vec::new(),
     };
-    let mut offsets = BTreeMap::new();
+    let mut offsets = SortedMap::new();
     for partition in partitions {
         let offset = match all.get(partition.get() as usize) {
             Some(offset) => *offset,

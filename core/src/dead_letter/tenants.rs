@@ -3,9 +3,8 @@
 //! A letter names its tenant and the function that returned it. A claim names the function of the new owner, so a
 //! reader can tell that a stored tenant is out of date.
 
-use std::collections::BTreeMap;
-
 use super::letter::LETTER_HEADER;
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{Epoch, GroupKey, Record, Stored, TenantRule};
 
@@ -63,7 +62,7 @@ pub(super) enum Tenancy {
 /// The epoch and tenant function of the latest owner of each source partition. The function is `None` for an owner of
 /// an older release.
 #[derive(Default)]
-pub(super) struct TenantFunctions(BTreeMap<Key, (Epoch, Option<Vec<u8>>)>);
+pub(super) struct TenantFunctions(SortedMap<Key, (Epoch, Option<Vec<u8>>)>);
 
 impl TenantFunctions {
     /// Takes a control record that shows that `epoch` has claimed the partition.

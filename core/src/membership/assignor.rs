@@ -1,7 +1,6 @@
 //! Sticky, balanced partition assignment.
 
-use std::collections::BTreeMap;
-
+use crate::sorted_map::SortedMap;
 use crate::types::{LogUuid, Partition};
 
 /// A partition identified by its log's UUID, because members may number their logs differently.
@@ -15,10 +14,11 @@ pub(super) type LogPartition = (LogUuid, Partition);
 /// stays unassigned. Deterministic; O(partitions x members x logs).
 pub(super) fn assign<L: Copy + Ord, N: Copy + Ord, M: Copy + Ord>(
     members: &[M],
-    owners: &BTreeMap<(L, N), Option<M>>,
+    owners: &SortedMap<(L, N), Option<M>>,
     eligible: impl Fn(M, (L, N)) -> bool,
-) -> BTreeMap<(L, N), M> {
-    let mut shares: BTreeMap<M, Share<L, N>> = members.iter().map(|m| (*m, Share::new())).collect();
+) -> SortedMap<(L, N), M> {
+    let mut shares: SortedMap<M, Share<L, N>> =
+        members.iter().map(|m| (*m, Share::new())).collect();
     let mut unowned = Vec::new();
     for (partition, owner) in owners {
         match owner.filter(|m| shares.contains_key(m) && eligible(*m, *partition)) {
@@ -44,10 +44,14 @@ pub(super) fn assign<L: Copy + Ord, N: Copy + Ord, M: Copy + Ord>(
 }
 
 /// A member's partitions, by log.
-type Share<L, N> = BTreeMap<L, Vec<N>>;
+type Share<L, N> = SortedMap<L, Vec<N>>;
 
-fn add<L: Ord, N, M: Ord>(shares: &mut BTreeMap<M, Share<L, N>>, member: M, (log, number): (L, N)) {
-    shares.entry(member).or_default().entry(log).or_default().push(number);
+fn add<L: Ord, N, M: Ord>(
+    shares: &mut SortedMap<M, Share<L, N>>,
+    member: M,
+    (log, number): (L, N),
+) {
+    shares.get_or_insert_default(member).get_or_insert_default(log).push(number);
 }
 
 fn size<L, N>(share: &Share<L, N>) -> usize {
@@ -61,11 +65,11 @@ fn count<L: Ord, N>(share: &Share<L, N>, log: &L) -> usize {
 /// Finds the next balancing move: the owner, its last partition of a log, and the recipient.
 fn next_move<L: Copy + Ord, N: Copy, M: Copy + Ord>(
     members: &[M],
-    shares: &BTreeMap<M, Share<L, N>>,
+    shares: &SortedMap<M, Share<L, N>>,
     eligible: &impl Fn(M, (L, N)) -> bool,
 ) -> Option<(M, (L, N), M)> {
     let mut largest_first: Vec<_> =
-        members.iter().filter_map(|m| shares.get_key_value(m)).collect();
+        members.iter().filter_map(|m| Some((m, shares.get(m)?))).collect();
     let mut smallest_first = largest_first.clone();
     largest_first.sort_by_key(|(_, share)| std::cmp::Reverse(size(share)));
     smallest_first.sort_by_key(|(_, share)| size(share));
@@ -89,7 +93,7 @@ fn next_move<L: Copy + Ord, N: Copy, M: Copy + Ord>(
 mod tests {
     use super::*;
 
-    fn sizes(assignment: &BTreeMap<(u32, u32), u32>, members: &[u32]) -> Vec<usize> {
+    fn sizes(assignment: &SortedMap<(u32, u32), u32>, members: &[u32]) -> Vec<usize> {
         members.iter().map(|m| assignment.values().filter(|owner| *owner == m).count()).collect()
     }
 
@@ -101,7 +105,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..200 {
             let partitions = random.u32(0..40);
-            let mut owners: BTreeMap<(u32, u32), Option<u32>> =
+            let mut owners: SortedMap<(u32, u32), Option<u32>> =
                 (0..partitions).map(|p| ((p % 3, p), None)).collect();
             let mut members: Vec<u32> = Vec::new();
             let mut last = 0;

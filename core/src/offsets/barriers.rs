@@ -2,14 +2,12 @@
 //!
 //! Only the first record of such a group names its predecessor. If that record is passed, the next ones do not wait.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
 use super::access::Access;
 use crate::Error;
 use crate::dead_letter::{end_of, read_next};
 use crate::log::{Chunk, Log, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
+use crate::sorted_map::SortedMap;
 use crate::types::{IsolatedProgress, Offset, Partition, Progress, Timestamp};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
@@ -23,27 +21,27 @@ const GROWTH_NOTICED_WITHIN_MS: i64 = 300_000;
 pub(super) struct Planned<'a> {
     access: &'a Access,
     /// The new positions of a seek.
-    moved: BTreeMap<Partition, Offset>,
+    moved: SortedMap<Partition, Offset>,
     /// The stored progress of each partition, and its earliest offset.
-    stored: BTreeMap<Partition, (Progress, Offset)>,
+    stored: SortedMap<Partition, (Progress, Offset)>,
     /// Members run the partitions that are not moved.
     is_live: bool,
 }
 
 impl<'a> Planned<'a> {
-    pub(super) const fn new(access: &'a Access, moved: BTreeMap<Partition, Offset>) -> Self {
-        Self { access, moved, stored: BTreeMap::new(), is_live: false }
+    pub(super) const fn new(access: &'a Access, moved: SortedMap<Partition, Offset>) -> Self {
+        Self { access, moved, stored: SortedMap::new(), is_live: false }
     }
 
-    pub(super) const fn live(access: &'a Access, moved: BTreeMap<Partition, Offset>) -> Self {
-        Self { access, moved, stored: BTreeMap::new(), is_live: true }
+    pub(super) const fn live(access: &'a Access, moved: SortedMap<Partition, Offset>) -> Self {
+        Self { access, moved, stored: SortedMap::new(), is_live: true }
     }
 
     /// A partition whose new position could reorder a group, and why.
     pub(super) async fn conflict(&mut self) -> Result<Option<(Partition, String)>, Error> {
         let resizes = self.access.log.resizes().await?;
         let resizes: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
-        let mut first_times = BTreeMap::new();
+        let mut first_times = SortedMap::new();
         for (partition, to) in self.moved.clone() {
             if self.replays_across_growth(partition, to, &mut first_times).await? {
                 let cause = if self.is_live { ACROSS_RESIZE } else { ACROSS_GROWTH };
@@ -64,7 +62,7 @@ impl<'a> Planned<'a> {
         &mut self,
         partition: Partition,
         to: Offset,
-        first_times: &mut BTreeMap<Partition, Option<Timestamp>>,
+        first_times: &mut SortedMap<Partition, Option<Timestamp>>,
     ) -> Result<bool, Error> {
         let log = &*self.access.log;
         let Growth::Multiples { original } = log.growth() else { return Ok(false) };
@@ -76,10 +74,10 @@ impl<'a> Planned<'a> {
             {
                 continue;
             }
-            grown_at = grown_at.max(match first_times.entry(child) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(unknown) => *unknown.insert(first_time(log, child).await?),
-            });
+            if !first_times.contains_key(&child) {
+                first_times.insert(child, first_time(log, child).await?);
+            }
+            grown_at = grown_at.max(first_times[&child]);
         }
         let Some(time) = grown_at else { return Ok(false) };
         let noticed = time.as_millis().saturating_add(GROWTH_NOTICED_WITHIN_MS);
@@ -195,14 +193,12 @@ impl<'a> Planned<'a> {
     }
 
     async fn stored(&mut self, partition: Partition) -> Result<&(Progress, Offset), Error> {
-        Ok(match self.stored.entry(partition) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => {
-                let progress = self.access.read(partition).await?.unwrap_or_default();
-                let start = self.access.log.end(partition, Position::Earliest).await?;
-                unknown.insert((progress, start.unwrap_or_default()))
-            }
-        })
+        if !self.stored.contains_key(&partition) {
+            let progress = self.access.read(partition).await?.unwrap_or_default();
+            let start = self.access.log.end(partition, Position::Earliest).await?;
+            self.stored.insert(partition, (progress, start.unwrap_or_default()));
+        }
+        Ok(&self.stored[&partition])
     }
 }
 

@@ -15,7 +15,6 @@ mod seek;
 mod skip;
 mod target;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -30,6 +29,7 @@ use crate::Error;
 use crate::log::{Log, Position};
 use crate::membership::LocalMembership;
 use crate::resize::Growth;
+use crate::sorted_map::SortedMap;
 use crate::store::OffsetStore;
 use crate::types::{Offset, Partition, Progress};
 
@@ -137,7 +137,7 @@ impl SubscriptionOffsets {
     /// Refuses to move these partitions while the others run, if that could reorder a group that a resize has moved.
     pub(crate) async fn check_live_seek(
         &self,
-        moved: BTreeMap<Partition, Offset>,
+        moved: SortedMap<Partition, Offset>,
     ) -> Result<(), Error> {
         seek::check_barriers(&self.0, Planned::live(&self.0, moved)).await
     }

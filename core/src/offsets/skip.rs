@@ -1,11 +1,12 @@
 //! Marks one record as finished.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::access::Access;
 use super::barriers::Planned;
 use crate::log::{Chunk, Position, Want};
+use crate::sorted_map::SortedMap;
 use crate::types::{
     Budget, GroupCursor, GroupKey, IsolatedProgress, Marks, Offset, Partition, Progress, Stored,
 };
@@ -176,7 +177,7 @@ impl SkipRequest {
     async fn check_barriers(&self, stored: &Stored) -> Result<(), Error> {
         let (records, next) = (vec![stored.clone()], self.offset.after());
         let chunk = Chunk { partition: self.partition, records, next };
-        let waiting = Planned::new(&self.access, BTreeMap::new()).waiting(&chunk).await?;
+        let waiting = Planned::new(&self.access, SortedMap::new()).waiting(&chunk).await?;
         let Some((_, cause)) = waiting else { return Ok(()) };
         Err(self.error(ErrorKind::Unsupported).with_hint(format!(
             "skipping it could reorder its key: the log was resized, and the record {cause}"

@@ -1,10 +1,11 @@
 //! The names of the logs that this process consumes. A turn carries only its log's identity, and so pays nothing for
 //! the name.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use super::LogUuid;
+use crate::sorted_map::SortedMap;
 
 /// So many names are kept after their last consumer has ended, for turns that outlive it.
 const RELEASED_MAX: usize = 1024;
@@ -38,14 +39,14 @@ fn names() -> RwLockWriteGuard<'static, Names> {
 
 struct Names {
     /// Each name, with the number of its holders.
-    known: BTreeMap<LogUuid, (Arc<str>, usize)>,
+    known: SortedMap<LogUuid, (Arc<str>, usize)>,
     /// The logs without holders, oldest first.
     released: VecDeque<LogUuid>,
 }
 
 impl Names {
     const fn new() -> Self {
-        Self { known: BTreeMap::new(), released: VecDeque::new() }
+        Self { known: SortedMap::new(), released: VecDeque::new() }
     }
 
     fn get(&self, log: LogUuid) -> Arc<str> {

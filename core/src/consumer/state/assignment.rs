@@ -5,18 +5,19 @@
 //!               └─ cancelled: revoked before the claim completed
 //! ```
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::consumer::config::Rekeyed;
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{Budget, Claim, LogId, Offset, Partition, PartitionId};
 
 /// `F` is the handle of a claim in flight.
 pub(crate) struct Assignment<F> {
     /// Every delivery is looked up here, and a few comparisons cost less than a hash.
-    owned: BTreeMap<PartitionId, Owned>,
+    owned: SortedMap<PartitionId, Owned>,
     pending: HashMap<PartitionId, Pending<F>>,
     /// Where a new subscription starts, by log and partition.
     starts: Vec<Vec<Offset>>,
@@ -68,7 +69,7 @@ pub(super) enum Intent {
 
 impl<F: Clone> Assignment<F> {
     pub(super) fn new() -> Self {
-        let (owned, pending) = (BTreeMap::new(), HashMap::new());
+        let (owned, pending) = (SortedMap::new(), HashMap::new());
         Self {
             owned,
             pending,

@@ -1,19 +1,18 @@
 //! Keeps what the executor does not know about the progress of each claim.
 
-use std::collections::BTreeMap;
-
 use super::key_history::KeyHistory;
 use crate::log::Chunk;
+use crate::sorted_map::SortedMap;
 use crate::types::{KeyDigest, Offset, PartitionId, Progress};
 
 #[derive(Default)]
 pub(super) struct ClaimedProgress {
     /// What was finished at the claim, for records without a key.
-    keyless: BTreeMap<PartitionId, Progress>,
+    keyless: SortedMap<PartitionId, Progress>,
     /// Empty unless groups can be isolated under a key extractor or a tenant function.
-    keys: BTreeMap<PartitionId, KeyHistory>,
+    keys: SortedMap<PartitionId, KeyHistory>,
     /// The durable progress if it is in the overflow log, and whether it is due to be written again.
-    overflowed: BTreeMap<PartitionId, (Progress, bool)>,
+    overflowed: SortedMap<PartitionId, (Progress, bool)>,
 }
 
 impl ClaimedProgress {

@@ -8,12 +8,13 @@
 
 mod arrivals;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use self::arrivals::{Arrival, Arrivals, STEPS};
 use crate::log::Chunk;
 use crate::runtime::later;
+use crate::sorted_map::SortedMap;
 use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId, Stored, Timestamp};
 
 /// A record whose log time is further ahead of this member's clock must not hold up its partition. It goes to the
@@ -26,10 +27,10 @@ pub(crate) struct Delay {
     by: Duration,
     /// The latest reading of both clocks.
     clock: (Instant, Timestamp),
-    queues: BTreeMap<PartitionId, Queue>,
-    arrivals: BTreeMap<PartitionId, Arrivals>,
+    queues: SortedMap<PartitionId, Queue>,
+    arrivals: SortedMap<PartitionId, Arrivals>,
     /// Until when a misdated record waits, in each log that has had one.
-    misdated_until: BTreeMap<LogId, Instant>,
+    misdated_until: SortedMap<LogId, Instant>,
     /// The first misdated record of a log, and how far it is ahead.
     unreported: Vec<(Dated, Duration)>,
     bytes: u64,
@@ -63,9 +64,9 @@ impl Delay {
         Self {
             by,
             clock,
-            queues: BTreeMap::new(),
-            arrivals: BTreeMap::new(),
-            misdated_until: BTreeMap::new(),
+            queues: SortedMap::new(),
+            arrivals: SortedMap::new(),
+            misdated_until: SortedMap::new(),
             unreported: Vec::new(),
             bytes: 0,
         }
@@ -82,7 +83,7 @@ impl Delay {
         let is_misdated =
             latest.is_some_and(|it| self.note_misdated(Dated::of(claim.partition, it), clock.0));
         let new = || Queue { claim, records: VecDeque::new(), next: chunk.next, is_new: true };
-        let queue = self.queues.entry(claim.partition).or_insert_with(new);
+        let queue = self.queues.get_or_insert_with(claim.partition, new);
         self.bytes += chunk.records.iter().map(size).sum::<u64>();
         queue.next = queue.next.max(chunk.next);
         queue.records.extend(chunk.records);
@@ -96,7 +97,7 @@ impl Delay {
         end: Offset,
         (at, wall): (Instant, Timestamp),
     ) {
-        self.arrivals.entry(partition).or_default().add(Arrival { end, at, wall }, self.by);
+        self.arrivals.get_or_insert_default(partition).add(Arrival { end, at, wall }, self.by);
     }
 
     /// Notes a record of a turn that is not due, which may have been read from elsewhere. Returns true if the driver
@@ -222,7 +223,7 @@ impl Delay {
 }
 
 /// The arrival of a record, if its log time is too far after it to be true.
-fn misdated(arrivals: &BTreeMap<PartitionId, Arrivals>, record: Dated) -> Option<Arrival> {
+fn misdated(arrivals: &SortedMap<PartitionId, Arrivals>, record: Dated) -> Option<Arrival> {
     let arrival = arrivals.get(&record.partition)?.of(record.offset)?;
     (record.log_time.since(arrival.wall) > AHEAD_MAX).then_some(arrival)
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use crate::consumer::report::{LeaseStatus, WorkerStatus};
 use crate::executor::{Scope, Turn};
+use crate::sorted_map::SortedMap;
 use crate::types::Offset;
 
 /// The leases that a status lists for each worker.
@@ -17,7 +18,7 @@ pub(crate) struct Leases {
     enabled: bool,
     /// The count of the numbers given to workers and leases.
     issued: u64,
-    workers: BTreeMap<NonZeroU64, Worker>,
+    workers: SortedMap<NonZeroU64, Worker>,
 }
 
 struct Worker {

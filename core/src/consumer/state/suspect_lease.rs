@@ -1,11 +1,11 @@
 //! A lease that lets one crash suspect at a time run in a process, across all its consumers. If the process
 //! then dies, that record was the cause.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use crate::signal::Signal;
+use crate::sorted_map::SortedMap;
 
 /// One consumer's handle to the lease.
 pub(super) struct SuspectLease {
@@ -24,7 +24,7 @@ struct ProcessLease {
 }
 
 /// The leases that are held or awaited, by process.
-static LEASES: Mutex<BTreeMap<u64, ProcessLease>> = Mutex::new(BTreeMap::new());
+static LEASES: Mutex<SortedMap<u64, ProcessLease>> = Mutex::new(SortedMap::new());
 
 impl SuspectLease {
     pub(super) const fn new(process: u64, signal: Arc<Signal>) -> Self {
@@ -40,7 +40,8 @@ impl SuspectLease {
         let is_alive = |consumer: &Weak<Signal>| consumer.strong_count() > 0;
         let mut leases = leases();
         leases.retain(|_, it| it.holder.iter().map(|it| &it.0).chain(&it.waiting).any(is_alive));
-        let (lease, me) = (leases.entry(self.process).or_default(), Arc::downgrade(&self.signal));
+        let (lease, me) =
+            (leases.get_or_insert_default(self.process), Arc::downgrade(&self.signal));
         if let Some((holder, deadline)) = &lease.holder
             && now < *deadline
             && is_alive(holder)
@@ -70,7 +71,7 @@ impl SuspectLease {
 }
 
 /// A static needs the standard mutex, also under shuttle.
-fn leases() -> MutexGuard<'static, BTreeMap<u64, ProcessLease>> {
+fn leases() -> MutexGuard<'static, SortedMap<u64, ProcessLease>> {
     LEASES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

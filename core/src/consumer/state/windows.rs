@@ -2,11 +2,11 @@
 //!
 //! It needs nothing but the credit that the executor has given, so it works with any implementation.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::executor::{Explain, GroupState, Hold, Scope};
 use crate::log::Chunk;
+use crate::sorted_map::SortedMap;
 use crate::types::{Budget, Offset, PartitionId};
 
 pub(crate) const WINDOW_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -16,7 +16,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(120);
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct Windows(BTreeMap<PartitionId, Window>);
+pub(super) struct Windows(SortedMap<PartitionId, Window>);
 
 #[derive(Default)]
 struct Window {
@@ -33,7 +33,7 @@ struct Awaited {
 
 impl Windows {
     pub(super) fn admitted(&mut self, partition: PartitionId, chunk: &Chunk) {
-        let window = self.0.entry(partition).or_default();
+        let window = self.0.get_or_insert_default(partition);
         for stored in &chunk.records {
             window.delivered =
                 window.delivered.plus(Budget::new(1, stored.record.size_bytes() as u64));

@@ -1,11 +1,12 @@
 //! Tracks the claims and issues their read credit.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use super::live_claim::LiveClaim;
 use super::plan::pool::Pool;
 use super::plan::tuning::SHORT;
 use super::timers::Nanos;
+use crate::sorted_map::SortedMap;
 use crate::types::{Budget, Claim, PartitionId};
 
 /// Less than a batch of credit is announced after this delay, so that slow groups cannot stop the reader.
@@ -28,7 +29,7 @@ pub(super) struct Claims {
     deferred: Vec<u32>,
     deferred_until: Option<Nanos>,
     /// Slots that hold well more than their shares. May include some that no longer do.
-    in_excess: BTreeMap<u32, Excess>,
+    in_excess: SortedMap<u32, Excess>,
 }
 
 /// Why a claim holds more than its share of the bytes.
@@ -61,7 +62,7 @@ impl Claims {
             batch_credit,
             deferred: Vec::new(),
             deferred_until: None,
-            in_excess: BTreeMap::new(),
+            in_excess: SortedMap::new(),
         }
     }
 

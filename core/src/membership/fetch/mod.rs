@@ -2,7 +2,6 @@
 
 mod positions;
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures::future::{Either, select};
@@ -11,6 +10,7 @@ pub(super) use self::positions::Fetcher;
 use crate::log::{Log, Position, Version, Want};
 use crate::membership::OutOfRange;
 use crate::signal::Seen;
+use crate::sorted_map::SortedMap;
 use crate::types::{Budget, Claim, LogId, Offset};
 use crate::{Error, ErrorKind};
 
@@ -33,7 +33,7 @@ pub(super) async fn fetch(
     grown: impl Fn(u32),
 ) -> Error {
     let (mut version, mut seen) = (Version::NEVER, Seen::default());
-    let mut unserved = BTreeMap::new();
+    let mut unserved = SortedMap::new();
     let mut partitions = 0;
     loop {
         fetcher.ready().await;

@@ -1,8 +1,7 @@
 //! Tracks the owner of each partition of a subscription, and the handoffs in progress.
 
-use std::collections::BTreeMap;
-
 use crate::membership::assignor::{LogPartition, assign};
+use crate::sorted_map::SortedMap;
 use crate::types::{LogUuid, Partition};
 
 /// Identifies a member. Never reused within a table.
@@ -25,8 +24,8 @@ pub(super) struct MemberId(u64);
 /// An `Assigning` partition cannot move. Otherwise its member could receive the revocation before
 /// the assignment, release nothing, and then claim a partition that has a new owner.
 pub(super) struct AssignmentTable<H> {
-    members: BTreeMap<MemberId, Member<H>>,
-    partitions: BTreeMap<LogPartition, Entry>,
+    members: SortedMap<MemberId, Member<H>>,
+    partitions: SortedMap<LogPartition, Entry>,
     last_id: u64,
 }
 
@@ -63,12 +62,12 @@ pub(super) struct Work {
     /// Free partitions to claim.
     pub(super) assigned: Vec<LogPartition>,
     /// Partitions to take over, by current owner (which may be the member itself).
-    pub(super) moves: BTreeMap<MemberId, Vec<LogPartition>>,
+    pub(super) moves: SortedMap<MemberId, Vec<LogPartition>>,
 }
 
 impl<H> Default for AssignmentTable<H> {
     fn default() -> Self {
-        Self { members: BTreeMap::new(), partitions: BTreeMap::new(), last_id: 0 }
+        Self { members: SortedMap::new(), partitions: SortedMap::new(), last_id: 0 }
     }
 }
 
@@ -87,14 +86,14 @@ impl<H> AssignmentTable<H> {
 
     /// Each member, with the partitions in which it may run turns.
     pub(super) fn holders(&self) -> impl Iterator<Item = (&H, Vec<LogPartition>)> {
-        let mut held: BTreeMap<MemberId, Vec<LogPartition>> = BTreeMap::new();
+        let mut held: SortedMap<MemberId, Vec<LogPartition>> = SortedMap::new();
         for (partition, entry) in &self.partitions {
             let holder = match entry.state {
                 State::Moving { from, .. } => Some(from),
                 _ => entry.owner(),
             };
             if let Some(holder) = holder {
-                held.entry(holder).or_default().push(*partition);
+                held.get_or_insert_default(holder).push(*partition);
             }
         }
         self.members.iter().map(move |(id, it)| (&it.handle, held.remove(id).unwrap_or_default()))
@@ -118,8 +117,7 @@ impl<H> AssignmentTable<H> {
         for partition in partitions {
             let entry = self
                 .partitions
-                .entry(*partition)
-                .or_insert(Entry { state: State::Free, target: None });
+                .get_or_insert_with(*partition, || Entry { state: State::Free, target: None });
             if entry.state == State::Free {
                 entry.state = State::Owned(member);
             }
@@ -140,7 +138,7 @@ impl<H> AssignmentTable<H> {
         let before = self.partitions.len();
         for number in 0..partitions {
             let free = Entry { state: State::Free, target: None };
-            self.partitions.entry((log, Partition::new(number))).or_insert(free);
+            self.partitions.get_or_insert_with((log, Partition::new(number)), || free);
         }
         self.partitions.len() > before
     }
@@ -184,7 +182,7 @@ impl<H> AssignmentTable<H> {
     /// until [`confirm`](Self::confirm) is called.
     pub(super) fn start_work(&mut self, member: MemberId) -> Work {
         let mut work = Work::default();
-        for (partition, entry) in &mut self.partitions {
+        for (partition, entry) in self.partitions.iter_mut() {
             if entry.target != Some(member) {
                 continue;
             }
@@ -196,7 +194,7 @@ impl<H> AssignmentTable<H> {
                 State::Owned(owner) if owner == member => {}
                 State::Owned(from) | State::Revoked(from) => {
                     entry.state = State::Moving { from, to: member };
-                    work.moves.entry(from).or_default().push(*partition);
+                    work.moves.get_or_insert_default(from).push(*partition);
                 }
                 State::Assigning(_) | State::Moving { .. } => {}
             }
@@ -250,7 +248,7 @@ impl<H> AssignmentTable<H> {
             self.members.get(&member).is_some_and(|member| member.reads(&log))
         };
         let mut targets = assign(&members, &owners, eligible);
-        for (partition, entry) in &mut self.partitions {
+        for (partition, entry) in self.partitions.iter_mut() {
             entry.target = targets.remove(partition);
         }
     }
@@ -360,7 +358,7 @@ mod tests {
         for _ in 0..300 {
             let mut table = AssignmentTable::default();
             let mut members: Vec<MemberId> = Vec::new();
-            let mut owns: BTreeMap<LogPartition, MemberId> = BTreeMap::new();
+            let mut owns: SortedMap<LogPartition, MemberId> = SortedMap::new();
             let mut moves: Vec<(MemberId, MemberId, Vec<LogPartition>)> = Vec::new();
             let mut given: Vec<(MemberId, Vec<LogPartition>)> = Vec::new();
             for _ in 0..60 {

@@ -3,7 +3,6 @@
 //! The other partitions may belong to other members, so this member reads them itself: before it admits a chunk, it
 //! reads all partitions up to that chunk's log time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::lock::Mutex;
@@ -13,6 +12,7 @@ use crate::consumer::state::Splits;
 use crate::dead_letter::{Spans, read_next};
 use crate::log::{Chunk, Log, Position};
 use crate::resize::Growth;
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{
     Budget, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp,
@@ -25,7 +25,7 @@ const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
 
 /// The checks of all logs.
 #[derive(Default)]
-pub(super) struct SplitChecks(BTreeMap<LogId, (LogUuid, Arc<Mutex<SplitCheck>>)>);
+pub(super) struct SplitChecks(SortedMap<LogId, (LogUuid, Arc<Mutex<SplitCheck>>)>);
 
 impl SplitChecks {
     /// The check of a partition's log. A log that reuses an id gets a new one.
@@ -44,7 +44,7 @@ pub(super) struct SplitCheck {
     id: LogId,
     splits: Splits,
     /// Where each partition is read next, and the log time of the last record that was read in it.
-    surveys: BTreeMap<RoutingEpoch, BTreeMap<Partition, (Offset, Option<Timestamp>)>>,
+    surveys: SortedMap<RoutingEpoch, SortedMap<Partition, (Offset, Option<Timestamp>)>>,
     /// It is kept, because the survey does not read the record again.
     failure: Option<Error>,
 }
@@ -55,7 +55,7 @@ impl SplitCheck {
             Growth::Multiples { original } => Some(original),
             Growth::Coordinated | Growth::Unordered => None,
         };
-        Self { id, splits: Splits::new(original), surveys: BTreeMap::new(), failure: None }
+        Self { id, splits: Splits::new(original), surveys: SortedMap::new(), failure: None }
     }
 
     /// Fails if a group is in two partitions. The chunk's records must have their own keys.
@@ -76,16 +76,16 @@ impl SplitCheck {
         let mut spans = self.unread(engine, log, last).await?;
         let count = spans.len().max(1) as u64;
         let share = Budget::new(SURVEY_MAX.records / count, SURVEY_MAX.bytes / count);
-        let mut left = BTreeMap::new();
+        let mut left = SortedMap::new();
         while self.failure.is_none()
             && let Some(chunks) = read_next(log, &mut spans).await?
         {
             for Chunk { partition, records, next } in chunks {
                 self.see(engine, partition, &records);
                 let time = records.last().map(|it| it.log_time);
-                self.surveys.entry(last.routing).or_default().insert(partition, (next, time));
+                self.surveys.get_or_insert_default(last.routing).insert(partition, (next, time));
                 let bytes = records.iter().map(|it| it.record.size_bytes() as u64).sum();
-                let left = left.entry(partition).or_insert(share);
+                let left = left.get_or_insert_with(partition, || share);
                 *left = left.minus(Budget::new(records.len() as u64, bytes));
                 if left.is_spent() || time > Some(last.log_time) {
                     spans.remove(&partition);
@@ -110,7 +110,7 @@ impl SplitCheck {
             resizes.iter().rfind(|it| it.routing <= routing),
             resizes.iter().find(|it| it.routing > routing),
         );
-        let (survey, mut spans) = (self.surveys.entry(routing).or_default(), Spans::new());
+        let (survey, mut spans) = (self.surveys.get_or_insert_default(routing), Spans::new());
         for (number, (earliest, end)) in earliest.into_iter().zip(ends).enumerate() {
             let partition = Partition::new(number as u32);
             let at = |ends: &[Offset]| ends.get(number).copied().unwrap_or_default();

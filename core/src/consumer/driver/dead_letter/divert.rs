@@ -1,6 +1,6 @@
 //! Writes dead letters, and reads them back before they count.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use super::report::truncated;
 use crate::Error;
@@ -9,16 +9,17 @@ use crate::consumer::engine::Engine;
 use crate::consumer::state::{DivertWrite, WriteResult};
 use crate::dead_letter::{Letter, end_of, for_each, with_tenant};
 use crate::log::{Batch, Log, Outcome, Position};
+use crate::sorted_map::SortedMap;
 use crate::types::{Offset, Timestamp};
 
 /// Writes one batch per partition of each log, so that an unresponsive partition delays no other.
 pub(super) async fn divert_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
-        let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut batches: SortedMap<_, Vec<_>> = SortedMap::new();
         for write in engine.locked(|state| state.dead_letters().take_writes()) {
-            batches.entry((write.target.log, write.partition)).or_default().push(write);
+            batches.get_or_insert_default((write.target.log, write.partition)).push(write);
         }
-        jobs.extend(batches.into_values().map(|writes| write_batch(engine, writes)));
+        jobs.extend(batches.into_iter().map(|(_, writes)| write_batch(engine, writes)));
     })
     .await;
 }

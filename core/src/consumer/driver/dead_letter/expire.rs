@@ -1,6 +1,5 @@
 //! Lets the retention of a dead-letter log remove finished letters. A failure only keeps them for longer.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +15,7 @@ use crate::dead_letter::{
     LETTERS_SUBSCRIPTION, Needed, append_one, end_of, for_each, retention_store,
 };
 use crate::log::{Log, Position};
+use crate::sorted_map::SortedMap;
 use crate::store::{Commit, Committed, Key, OffsetStore};
 use crate::types::{Epoch, Offset, Partition, Progress, Timestamp};
 use crate::{Error, ErrorKind};
@@ -41,7 +41,7 @@ struct Expiry<'a> {
     number: usize,
     log: &'a dyn Log,
     store: Arc<dyn OffsetStore>,
-    needed: BTreeMap<Partition, Needed>,
+    needed: SortedMap<Partition, Needed>,
     warned: Option<Instant>,
 }
 
@@ -49,7 +49,7 @@ impl<'a> Expiry<'a> {
     fn of_each_log(engine: &'a Arc<Engine>) -> impl Iterator<Item = Self> {
         engine.config.dead_letter_logs.iter().enumerate().filter_map(move |(number, log)| {
             let (log, store) = (&**log, retention_store(&**log)?);
-            Some(Self { engine, number, log, store, needed: BTreeMap::new(), warned: None })
+            Some(Self { engine, number, log, store, needed: SortedMap::new(), warned: None })
         })
     }
 
@@ -118,7 +118,7 @@ impl<'a> Expiry<'a> {
         let ends = self.log.ends(Position::End).await?;
         for ((start, end), partition) in starts.into_iter().zip(ends).zip((0..).map(Partition::new))
         {
-            let needed = self.needed.entry(partition).or_default();
+            let needed = self.needed.get_or_insert_default(partition);
             let from = needed.resume(start);
             for_each(self.log, partition, from, end, |it| needed.see(&it)).await?;
         }

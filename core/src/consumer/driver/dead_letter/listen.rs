@@ -1,6 +1,5 @@
 //! Follows a dead-letter log for operator commands and the claims of other members.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use crate::consumer::state::Unread;
 use crate::dead_letter::{ControlRecord, Spans, end_of, for_each, read_next};
 use crate::log::{Log, Position, Version};
 use crate::signal::Seen;
+use crate::sorted_map::SortedMap;
 use crate::types::{Fingerprint, Offset, Partition, Stored};
 use crate::{Error, ErrorKind};
 
@@ -26,7 +26,7 @@ pub(super) async fn listen_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
     let (version, seen, spans) = (Version::NEVER, Seen::default(), Spans::new());
     let unread = engine.locked(|state| state.dead_letters().unread(number));
-    let (last_read, last_ends) = (BTreeMap::new(), None);
+    let (last_read, last_ends) = (SortedMap::new(), None);
     let mut listener = Listener {
         engine,
         number,
@@ -61,7 +61,7 @@ struct Listener<'a> {
     /// What is left to read in each partition.
     spans: Spans,
     /// The newest record that was read in each of those partitions, and when.
-    last_read: BTreeMap<Partition, (Fingerprint, Instant)>,
+    last_read: SortedMap<Partition, (Fingerprint, Instant)>,
     /// The latest answer about the ends of the log, with the version and the time.
     last_ends: Option<(Vec<Offset>, Version, Instant)>,
     unread: Arc<Unread>,
@@ -123,7 +123,7 @@ impl Listener<'_> {
         let ends = self.log.ends(Position::End).await?;
         // Includes the partitions that were claimed meanwhile.
         self.follow_claims();
-        for (partition, span) in &mut self.spans {
+        for (partition, span) in self.spans.iter_mut() {
             span.end = ends.get(partition.get() as usize).copied().unwrap_or_default();
         }
         let now = self.engine.runtime.now();

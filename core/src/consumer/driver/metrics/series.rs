@@ -1,6 +1,5 @@
 //! Turns a status and the measured durations into updates of the metrics.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::time::Instant;
 
@@ -11,6 +10,7 @@ use crate::consumer::span::failure_name;
 use crate::consumer::state::{Measured, Now, TOP_GROUPS};
 use crate::metrics::names::{self, label};
 use crate::metrics::{Distribution, Labels, Metric};
+use crate::sorted_map::SortedMap;
 use crate::types::{Offset, PartitionId};
 
 /// The series of one member.
@@ -22,7 +22,7 @@ pub(super) struct Series {
     /// The same without the log, which each partition names itself.
     partition_base: Labels,
     published: Summary,
-    partitions: BTreeMap<PartitionId, PartitionSeries>,
+    partitions: SortedMap<PartitionId, PartitionSeries>,
     waiting_tenants: WaitingTenants,
 }
 
@@ -60,7 +60,7 @@ impl Series {
             partition_base: base.with(label::MEMBER, member.to_string()),
             shared,
             published: Summary::default(),
-            partitions: BTreeMap::new(),
+            partitions: SortedMap::new(),
             waiting_tenants: WaitingTenants::default(),
         }
     }

@@ -3,18 +3,17 @@
 //! A record gets a letter only once its predecessors are committed, so each of them is finished or has a letter too.
 //! A seek can make them unfinished again, while the letter stays because retention has deleted its source.
 
-use std::collections::BTreeMap;
-
 use super::{Obstacle, View, Wait};
 use crate::dead_letter::Group;
 use crate::resize::{Predecessor, Resize};
+use crate::sorted_map::SortedMap;
 use crate::types::{Partition, RoutingEpoch};
 
 /// The held groups of a log's earlier routing epochs. It is valid for letters that were stored before it was read.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierLetters {
     pub(crate) resizes: Vec<Resize>,
-    pub(crate) views: BTreeMap<Partition, View>,
+    pub(crate) views: SortedMap<Partition, View>,
 }
 
 impl EarlierLetters {

@@ -24,6 +24,7 @@ use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::runtime::later;
+use crate::sorted_map::SortedMap;
 use crate::types::{Claim, LetterKind, LogId, Offset, Partition, PartitionId, RoutingEpoch};
 
 /// A wait of this length is reported, and again each time it has doubled.
@@ -35,17 +36,17 @@ const WAITERS_TO_PARK: usize = 32;
 /// Empty, and skipped on the hot path, unless a log has reported barriers.
 #[derive(Default)]
 pub(crate) struct Barriers {
-    claims: BTreeMap<PartitionId, Claimed>,
+    claims: SortedMap<PartitionId, Claimed>,
     /// The partitions that barriers refer to, whichever member owns them.
-    sources: BTreeMap<PartitionId, Source>,
+    sources: SortedMap<PartitionId, Source>,
     /// Increases when this member changes what a view would show.
     generation: u64,
     /// Views of earlier generations are from before a live seek.
     valid_from: u64,
     /// The most [removals](Predecessor::Removed) that a barrier has named, by the partition that it refers to.
-    removals: BTreeMap<PartitionId, u64>,
+    removals: SortedMap<PartitionId, u64>,
     /// The newest routing epoch that a queued record has had.
-    routing: BTreeMap<LogId, RoutingEpoch>,
+    routing: SortedMap<LogId, RoutingEpoch>,
     /// The view of a partition that has not been read.
     unknown: View,
 }
@@ -132,7 +133,7 @@ impl Barriers {
     }
 
     pub(super) fn add(&mut self, claim: Claim, barriers: Vec<(Barrier, Applies)>) {
-        let claimed = self.claims.entry(claim.partition).or_insert_with(|| Claimed::new(claim));
+        let claimed = self.claims.get_or_insert_with(claim.partition, || Claimed::new(claim));
         for (barrier, applies) in barriers {
             let id = sibling(claim.partition, barrier.partition);
             if let Predecessor::Removed { removals, .. } = barrier.until
@@ -349,7 +350,7 @@ impl Barriers {
     }
 
     fn claimed(&mut self, claim: Claim) -> &mut Claimed {
-        self.claims.entry(claim.partition).or_insert_with(|| Claimed::new(claim))
+        self.claims.get_or_insert_with(claim.partition, || Claimed::new(claim))
     }
 }
 
@@ -375,7 +376,7 @@ impl Waiter {
     }
 }
 
-type Sources = BTreeMap<PartitionId, Source>;
+type Sources = SortedMap<PartitionId, Source>;
 
 fn view_of<'a>(sources: &'a Sources, unknown: &'a View, id: PartitionId) -> &'a View {
     sources.get(&id).map_or(unknown, |source| &source.view)
@@ -383,7 +384,7 @@ fn view_of<'a>(sources: &'a Sources, unknown: &'a View, id: PartitionId) -> &'a 
 
 /// A group of `partition` starts to wait. Returns whether it is the only one that waits for that source.
 fn enter(sources: &mut Sources, partition: PartitionId, wait: Wait) -> bool {
-    let source = sources.entry(sibling(partition, wait.partition)).or_default();
+    let source = sources.get_or_insert_default(sibling(partition, wait.partition));
     source.waiters += 1;
     source.waiters == 1
 }

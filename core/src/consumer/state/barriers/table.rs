@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::view::{Obstacle, View};
 use crate::dead_letter::Group;
 use crate::resize::{Barrier, Predecessor};
+use crate::sorted_map::SortedMap;
 use crate::types::{GroupKey, Offset, Partition};
 
 /// Beyond this many reported ranges for one partition, the newest is extended instead.
@@ -40,7 +41,7 @@ pub(super) struct Table {
     /// By the record's offset, the partition that it waits for, and whether it waits for removed records.
     records: BTreeMap<(Offset, Partition, bool), Link>,
     /// By the partition that they wait for, oldest first.
-    ranges: BTreeMap<Partition, Vec<Span>>,
+    ranges: SortedMap<Partition, Vec<Span>>,
 }
 
 struct Link {
@@ -84,7 +85,7 @@ impl Table {
         }
         let (new, spans) = (
             Span { records, end: until.end(), applies },
-            self.ranges.entry(partition).or_default(),
+            self.ranges.get_or_insert_default(partition),
         );
         let is_full = spans.len() >= REPORTED_MAX && new.applies == Applies::Reported;
         let same = |it: &&mut Span| it.applies == new.applies && (it.end == new.end || is_full);

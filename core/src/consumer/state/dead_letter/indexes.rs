@@ -144,7 +144,7 @@ impl DeadLetterState {
             if !std::mem::replace(&mut owned.followed, true) {
                 from = from.min(owned.applied);
             }
-            let span = spans.entry(owned.partition).or_insert(from..Offset::ZERO);
+            let span = spans.get_or_insert_with(owned.partition, || from..Offset::ZERO);
             span.start = span.start.min(from);
         }
         spans
@@ -189,7 +189,7 @@ impl DeadLetterState {
         }
         if letters > 0 {
             // A claim also reads past the letters of other source partitions.
-            for (id, owned) in &mut self.indexes {
+            for (id, owned) in self.indexes.iter_mut() {
                 if (log_of(*id), owned.partition) == (log, chunk.partition) {
                     owned.backlog.add(letters);
                 }

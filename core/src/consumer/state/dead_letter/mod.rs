@@ -29,7 +29,7 @@ pub(crate) use scans::{RedriveJob, ScanStep};
 pub(crate) use summaries::SummaryJob;
 pub(crate) use unread::Unread;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -39,6 +39,7 @@ use self::summaries::Backlog;
 use super::running::IdMap;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
+use crate::sorted_map::SortedMap;
 use crate::types::{
     AbsentKey, Budget, Claim, Epoch, LetterKind, LogId, LogName, Offset, Partition, PartitionId,
     Sequence,
@@ -52,7 +53,7 @@ pub(crate) struct DeadLetterState {
     /// The dead-letter logs. A `log: usize` in this module is an index into this list.
     logs: Vec<LogName>,
     /// By [`index_id`].
-    indexes: BTreeMap<PartitionId, OwnedIndex>,
+    indexes: SortedMap<PartitionId, OwnedIndex>,
     /// The indexes of claims that have not completed, one for each log.
     loaded: HashMap<Claim, Vec<LoadedIndex>>,
     /// How far each partition of each dead-letter log has been read.
@@ -199,7 +200,7 @@ impl DeadLetterState {
         Self {
             unread: logs.iter().map(|_| Arc::default()).collect(),
             logs,
-            indexes: BTreeMap::new(),
+            indexes: SortedMap::new(),
             loaded: HashMap::new(),
             read_to: HashMap::new(),
             reported_bytes: 0,
@@ -271,7 +272,7 @@ impl DeadLetterState {
 
 /// The index of this claim in a log, unless the claim has ended.
 fn index_mut(
-    indexes: &mut BTreeMap<PartitionId, OwnedIndex>,
+    indexes: &mut SortedMap<PartitionId, OwnedIndex>,
     log: usize,
     claim: Claim,
 ) -> Option<&mut OwnedIndex> {

@@ -1,11 +1,11 @@
 //! Decides when an index needs a new summary.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::memory::SMALL_BYTES_MAX;
 use super::{DeadLetterState, OwnedIndex, index_mut, log_of};
 use crate::dead_letter::Needed;
+use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{Claim, Offset, Partition};
 
@@ -87,7 +87,7 @@ impl DeadLetterState {
     pub(crate) fn due_releases(
         &mut self,
         log: usize,
-        needed: &BTreeMap<Partition, Needed>,
+        needed: &SortedMap<Partition, Needed>,
     ) -> Vec<SummaryJob> {
         self.jobs_where(log, |OwnedIndex { index, partition, .. }| {
             let (oldest, _) = index.bounds();
@@ -99,7 +99,7 @@ impl DeadLetterState {
     pub(crate) fn removed_claims(
         &mut self,
         log: usize,
-        needed: &BTreeMap<Partition, Needed>,
+        needed: &SortedMap<Partition, Needed>,
     ) -> Vec<SummaryJob> {
         self.jobs_where(log, |OwnedIndex { index, partition, claim, .. }| {
             needed.get(partition).is_some_and(|it| it.lacks_claim(&index.key, claim.epoch))

@@ -13,12 +13,13 @@ use self::reason::Means;
 use crate::executor::{
     BarrierWait, Explain, GroupExecutor, GroupState, Hold, Order, Scope, Turn, TurnId,
 };
+use crate::sorted_map::SortedMap;
 use crate::types::{Claim, GroupKey, Offset, PartitionId};
 
 #[derive(Default)]
 pub(super) struct Waits {
     /// The held groups. No set is empty.
-    held: BTreeMap<Wait, HashSet<Scope>>,
+    held: SortedMap<Wait, HashSet<Scope>>,
     /// Failed or oversized records that are a group by themselves, so that no scope identifies them.
     held_records: HashSet<(PartitionId, Offset)>,
     /// The turns that are open in an executor and have not started. Their components own them, and choose their order.
@@ -40,7 +41,7 @@ impl Waits {
         debug_assert!(matches!(wait.rules().means, Means::Hold { .. }), "{wait:?} is no hold");
         // The key must not keep the buffer of an evicted record.
         let scope = Scope { key: scope.key.as_ref().map(GroupKey::detached), ..scope };
-        self.held.entry(wait).or_default().insert(scope);
+        self.held.get_or_insert_default(wait).insert(scope);
     }
 
     /// Like [`add`](Self::add), for a record that is a group by itself.

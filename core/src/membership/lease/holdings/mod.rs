@@ -11,13 +11,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use super::coordinator::{Leaseholder, Renewal};
 use crate::membership::assignor::{LogPartition, assign};
 use crate::runtime::later;
+use crate::sorted_map::SortedMap;
 use crate::types::{LogUuid, Partition};
 use crate::{Error, ErrorKind};
 
@@ -30,7 +31,7 @@ pub(super) struct Holdings {
     /// As last sent.
     member: Leaseholder,
     /// With whether each is draining.
-    held: BTreeMap<LogPartition, bool>,
+    held: SortedMap<LogPartition, bool>,
     wanted: Vec<LogPartition>,
     every: Duration,
     /// Since when another member has had a partition of this one's share.
@@ -56,7 +57,8 @@ pub(super) struct Effects {
 
 impl Holdings {
     pub(super) fn new(member: Leaseholder) -> Self {
-        let (every, held, wanted) = ((member.lease / 4).min(POLL_MAX), BTreeMap::new(), Vec::new());
+        let (every, held, wanted) =
+            ((member.lease / 4).min(POLL_MAX), SortedMap::new(), Vec::new());
         Self {
             member,
             held,
@@ -142,7 +144,7 @@ impl Holdings {
 
     fn share_with(&mut self, members: &[Leaseholder], now: Instant, effects: &mut Effects) {
         let id = self.member.id;
-        let owners: BTreeMap<LogPartition, u64> =
+        let owners: SortedMap<LogPartition, u64> =
             members.iter().flat_map(|m| m.partitions.iter().map(|it| (*it, m.id))).collect();
         let is_ours = |partition: &LogPartition| owners.get(partition) == Some(&id);
         self.lose(|partition| !is_ours(partition), effects);
@@ -179,7 +181,7 @@ impl Holdings {
         may_be_idle: bool,
         effects: &mut Effects,
     ) {
-        for (partition, is_draining) in &mut self.held {
+        for (partition, is_draining) in self.held.iter_mut() {
             if !share.contains(partition) && !std::mem::replace(is_draining, true) {
                 effects.drain.push(*partition);
             }
@@ -216,16 +218,16 @@ impl Holdings {
 fn share_of(
     id: u64,
     members: &[Leaseholder],
-    owners: &BTreeMap<LogPartition, u64>,
+    owners: &SortedMap<LogPartition, u64>,
 ) -> BTreeSet<LogPartition> {
-    let mut counts: BTreeMap<LogUuid, u32> = BTreeMap::new();
+    let mut counts: SortedMap<LogUuid, u32> = SortedMap::new();
     for (log, count) in members.iter().flat_map(|member| &member.logs) {
-        let known = counts.entry(*log).or_default();
+        let known = counts.get_or_insert_default(*log);
         *known = (*known).max(count.get());
     }
     let all = counts.iter().flat_map(|(log, n)| (0..*n).map(|it| (*log, Partition::new(it))));
     let owners = all.map(|partition| (partition, owners.get(&partition).copied())).collect();
-    let active: BTreeMap<u64, &Leaseholder> =
+    let active: SortedMap<u64, &Leaseholder> =
         members.iter().filter(|it| !it.is_leaving).map(|it| (it.id, it)).collect();
     let reads = |member: u64, (log, _): LogPartition| {
         active.get(&member).is_some_and(|it| it.logs.iter().any(|(uuid, _)| *uuid == log))

@@ -13,7 +13,7 @@ fn logs(partitions: u32) -> Vec<(LogUuid, NonZeroU32)> {
 
 /// A coordinator without a clock.
 #[derive(Default)]
-struct Table(BTreeMap<u64, Leaseholder>);
+struct Table(SortedMap<u64, Leaseholder>);
 
 impl Table {
     fn renew(&mut self, (mut member, wanted): (Leaseholder, Vec<LogPartition>)) -> Renewal {
