@@ -19,7 +19,11 @@ function handle(payload) {
 
 const parsers = [express.raw(), express.json({ type: "application/cloudevents-batch+json" })];
 const server = express().post("/", parsers, ({ body }, response) => {
-  if (Array.isArray(body)) body.forEach((event) => handle(Buffer.from(event.data_base64, "base64")));
-  else handle(body);
-  response.status(204).end();
+  if (Array.isArray(body)) {
+    body.forEach((event) => handle(Buffer.from(event.data_base64, "base64")));
+    response.json({ statuses: body.map(({ recordid }) => ({ recordid, status: 200 })) });
+  } else {
+    handle(body);
+    response.status(204).end();
+  }
 }).listen(0, "127.0.0.1", () => console.log(`http://127.0.0.1:${server.address().port}/`));

@@ -43,13 +43,17 @@ fn statuses(request: &Request, codes: impl Fn(&str) -> Vec<u16>) -> String {
     json!({ "statuses": Vec::from_iter(entries) }).to_string()
 }
 
+fn done(request: &Request) -> Reply {
+    reply(200, "", &statuses(request, |_| vec![200]))
+}
+
 fn times_sent(server: &Server, key: &str) -> usize {
     server.requests().iter().filter(|it| has(it, key)).count()
 }
 
 #[test]
 fn a_batch_has_one_record_per_key_and_the_rest_follows_a_full_one() {
-    let (folder, server) = (filled(47, 3), Server::start(|_| status(204)));
+    let (folder, server) = (filled(47, 3), Server::start(done));
     to_end(&folder, &server, BATCH).ok();
     let mut next = HashMap::new();
     for request in server.requests() {
@@ -71,7 +75,7 @@ fn a_batch_has_one_record_per_key_and_the_rest_follows_a_full_one() {
 
 #[test]
 fn an_event_has_the_attributes_of_a_single_request_and_any_payload() {
-    let (folder, server) = (Folder::new(), Server::start(|_| status(204)));
+    let (folder, server) = (Folder::new(), Server::start(done));
     let exact = r#"{ "n": 12345678901234567890123, "x": 1.50 }"#;
     folder.append(
         "log",
@@ -135,7 +139,8 @@ fn statuses_apply_to_each_record_and_an_omitted_one_is_retried_alone() {
 
 #[test]
 fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
-    let replies: [fn(String) -> Reply; 8] = [
+    let replies: [fn(String) -> Reply; 9] = [
+        |_| status(204),
         |_| status(200),
         |_| reply(200, "", r#"{"batchItemFailures": []}"#),
         |valid| reply(200, "", &valid.replace("recordid", "recordId")),
@@ -151,9 +156,12 @@ fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
         |_| Reply::Endless(200),
     ];
     for (case, bad) in replies.into_iter().enumerate() {
-        let server = Server::start(move |it| {
-            if it.number == 1 { bad(statuses(it, |_| vec![200])) } else { status(204) }
-        });
+        let server =
+            Server::start(
+                move |it| {
+                    if it.number == 1 { bad(statuses(it, |_| vec![200])) } else { done(it) }
+                },
+            );
         to_end(&filled(4, 2), &server, "--http-batch 4").ok();
         let accepted = server.requests().into_iter().filter(|it| it.number != 1);
         assert_eq!(accepted.map(|it| events(&it).len()).sum::<usize>(), 8, "case {case}");
@@ -162,23 +170,25 @@ fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
 
 #[test]
 fn an_endpoint_that_does_not_know_batches_is_an_outage() {
-    for (code, remedy) in [(200, "read the array of events"), (415, "remove --http-batch")] {
-        let (folder, server) = (filled(5, 1), Server::start(move |_| reply(code, "", "OK")));
+    for (code, body, remedy) in [
+        (200, "OK", "read the array of events"),
+        (204, "", "read the array of events"),
+        (415, "OK", "remove --http-batch"),
+    ] {
+        let (folder, server) = (filled(5, 1), Server::start(move |_| reply(code, "", body)));
         let sidecar = Sidecar::start(&folder, &consume(&server, &format!("{BATCH} --attempts 1")));
         sidecar.wait_for(remedy);
         sidecar.stop();
-        let repaired = Server::start(|_| status(204));
+        let repaired = Server::start(done);
         to_end(&folder, &repaired, BATCH).ok();
         assert_eq!(repaired.requests().iter().flat_map(events).count(), 5);
     }
 }
 
 #[test]
-fn answers_that_may_come_from_a_receiver_of_single_events_are_reported() {
-    for (code, remedy) in [(204, "prefer `statuses`"), (400, "remove --http-batch")] {
-        let ended = to_end(&filled(2, 1), &Server::start(move |_| status(code)), BATCH);
-        assert!(ended.err.contains(remedy), "{ended:?}");
-    }
+fn a_refusal_that_may_come_from_a_receiver_of_single_events_is_reported() {
+    let ended = to_end(&filled(2, 1), &Server::start(|_| status(400)), BATCH);
+    assert!(ended.err.contains("remove --http-batch"), "{ended:?}");
 }
 
 #[test]
@@ -188,7 +198,7 @@ fn a_failed_batch_is_halved_with_new_tokens_and_ids_and_is_no_outage() {
         let failure = move || if code == 0 { Reply::Close } else { status(code) };
         let (folder, server) = (
             filled(40, 1),
-            Server::start(move |it| if has(it, "k7") { failure() } else { status(204) }),
+            Server::start(move |it| if has(it, "k7") { failure() } else { done(it) }),
         );
         folder.write("secret", format!("whsec_{}", "A".repeat(44)));
         let ended =
@@ -211,11 +221,11 @@ fn a_failed_batch_is_halved_with_new_tokens_and_ids_and_is_no_outage() {
 
 #[test]
 fn a_body_stays_within_its_limit_and_one_that_is_too_large_is_halved() {
-    let server = Server::start(|it| status(if it.body.len() > 10_000 { 413 } else { 204 }));
+    let server = Server::start(|it| if it.body.len() > 10_000 { status(413) } else { done(it) });
     to_end(&filled(250, 1), &server, "--http-batch 250 --timeout 1m --attempts 1").ok();
     let largest = |server: &Server| server.requests().iter().map(|it| it.body.len()).max().unwrap();
     assert!((10_001..=65_536).contains(&largest(&server)));
-    let server = Server::start(|_| status(204));
+    let server = Server::start(done);
     to_end(&filled(50, 1), &server, "--http-batch 250 --http-batch-bytes 5000").ok();
     assert!(largest(&server) <= 5000);
 }
@@ -227,7 +237,7 @@ fn a_batch_has_one_tenant_which_waits_as_a_whole() {
     folder.write("tenants.toml", r#"tenant_separator = "/""#);
     let server = Server::start(move |it| match has(it, "0/0") && !has_waited.swap(true, SeqCst) {
         true => reply(429, "retry-after: 0.3\r\n", ""),
-        false => status(204),
+        false => done(it),
     });
     to_end(&folder, &server, "--http-batch 20 --attempts 1 --config tenants.toml").ok();
     for events in server.requests().iter().map(events) {

@@ -41,11 +41,11 @@ Its exit code is the verdict:
 
 The endpoint of --http gets the payload as the body and the key in ce-partitionkey.
 Its response is the verdict:
-  2xx                               done
-  429, 503 with Retry-After         requests wait; no attempt is spent
-  3xx, 401, 403, 405, 410, refused  an outage: probed until it ends; no attempt is spent
-  404, 408, 409, 5xx, broken        failed; retried with backoff, up to --attempts
-  other 4xx                         failed permanently")]
+  2xx                                 done; with --http-batch, only the listed records
+  429, 503 with Retry-After           requests wait; no attempt is spent
+  3xx, 401, 403, 405, 407, 410, 426   an outage, as is a refused connection; no attempt is spent
+  404, 408, 409, 421, 425, 5xx        retried up to --attempts, as is a broken connection
+  other 4xx                           failed permanently")]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) log: LogArgs,

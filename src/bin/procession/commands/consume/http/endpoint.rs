@@ -47,7 +47,6 @@ pub(crate) struct Endpoint {
     /// Whether any request has succeeded, which proves that the URL is right.
     has_accepted: AtomicBool,
     has_warned_of_202: AtomicBool,
-    has_warned_of_204: AtomicBool,
     cut_off: Throttle,
     waits: Throttle,
     is_shutting_down: AtomicBool,
@@ -76,7 +75,6 @@ impl Endpoint {
             serial: AtomicU64::new(1),
             has_accepted: AtomicBool::new(false),
             has_warned_of_202: AtomicBool::new(false),
-            has_warned_of_204: AtomicBool::new(false),
             cut_off: Throttle::default(),
             waits: Throttle::default(),
             is_shutting_down: AtomicBool::new(false),
@@ -130,7 +128,6 @@ impl Endpoint {
         let answer = self.call(request, Sent { first, others: sent.len() - 1 }, started).await?;
         let statuses = self.judge_batch(&answer, first, started)?;
         self.warn_of_early_success(&answer, first);
-        let Some(statuses) = statuses else { return Ok(results) };
         for (turn, result) in sent {
             *result = match statuses.get(&turn.record_id().to_string()) {
                 Some(own) => self.judge(own, turn, started),
@@ -230,7 +227,7 @@ impl Endpoint {
         answer: &Answer,
         first: &Turn,
         started: Instant,
-    ) -> Result<Option<batch::Answers>, Failure> {
+    ) -> Result<batch::Answers, Failure> {
         if answer.status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
             let cause = self.describe(answer);
             return Err(self.unavailable(format!(
@@ -238,13 +235,13 @@ impl Endpoint {
                 batch::MEDIA_TYPE
             )));
         }
-        let has_statuses = answer.status.is_success() && answer.status != StatusCode::NO_CONTENT;
-        let statuses = has_statuses.then(|| batch::answers(answer)).transpose().map_err(|problem| {
+        let statuses = answer.status.is_success().then(|| batch::answers(answer)).transpose().map_err(|problem| {
             let cause = format!(
                 r#"{}; that body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
                 self.describe(answer)
             );
-            if self.has_accepted.load(Relaxed) { Failure::transient(cause) } else { self.unavailable(cause) }
+            let is_misconfigured = answer.status == StatusCode::NO_CONTENT || !self.has_accepted.load(Relaxed);
+            if is_misconfigured { self.unavailable(cause) } else { Failure::transient(cause) }
         })?;
         if !self.has_accepted.load(Relaxed) && Meaning::of(answer, false) == Meaning::Permanent {
             return Err(Failure::permanent(format!(
@@ -252,15 +249,7 @@ impl Endpoint {
                 self.describe(answer)
             )));
         }
-        if answer.status == StatusCode::NO_CONTENT && !self.has_warned_of_204.swap(true, Relaxed) {
-            note(&format!(
-                "{} answered a batch with 204, which finishes all its records even if it has not read them; Express \
-                 ignores {} by default, so prefer `statuses`",
-                self.url,
-                batch::MEDIA_TYPE
-            ));
-        }
-        self.judge(answer, first, started).map(|()| statuses)
+        self.judge(answer, first, started).map(|()| statuses.unwrap_or_default())
     }
 
     fn judge(&self, answer: &Answer, turn: &Turn, started: Instant) -> Result<(), Failure> {

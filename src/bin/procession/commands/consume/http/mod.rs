@@ -42,7 +42,7 @@ pub(super) struct HttpArgs {
     http: Option<Url>,
     /// Send the records of up to N keys in each request, as a CloudEvents batch
     ///
-    /// The endpoint answers 204 if all are done, or another 2xx with {"statuses": [{"recordid": "…", "status": 200}]}.
+    /// The endpoint must list every record in its answer: {"statuses": [{"recordid": "…", "status": 200}]}.
     /// A batch that fails is halved until single records do. --concurrency defaults to 8 times N.
     #[arg(long, value_name = "N", requires = "http", conflicts_with = "exec", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     http_batch: Option<u16>,
