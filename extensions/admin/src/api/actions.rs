@@ -187,7 +187,7 @@ async fn select_letters(
     if groups.is_empty() && !params.all {
         let what = if tenant.is_some() { "tenant" } else { "key" };
         let message = format!(
-            "the {what} has no unfinished dead letters; /api/dead-letters lists those that do"
+            "the {what} has no unfinished dead letters; `procession parked list` and /api/dead-letters list those that do"
         );
         return Err(Refusal::new(StatusCode::NOT_FOUND, message));
     }

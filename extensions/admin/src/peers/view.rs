@@ -66,8 +66,9 @@ fn merge(here: Replica, peers: Vec<Replica>, has_peers: bool) -> Value {
         view["health"]["ready"] = json!(false);
     } else if !is_complete {
         let others = Vec::from_iter(replicas.iter().skip(1).map(Replica::name)).join(", ");
-        view["warning"] =
-            json!(format!("the view lacks {others}; configure `Admin::peers` or `--admin-peer`"));
+        view["warning"] = json!(format!(
+            "the view lacks {others}; configure `Admin::peers` or `--admin-peer`; after a kill, wait for that membership to expire"
+        ));
     }
     view["replicas"] = replicas.iter().map(describe).collect();
     (view["members"], view["complete"]) = (members, json!(is_complete));

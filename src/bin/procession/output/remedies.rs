@@ -31,6 +31,7 @@ pub(crate) const REMEDIES: &[(&str, &str)] = &[
     (" or `batch`", ""),
     ("call `pause_tenant`", "run `procession admin pause --tenant`"),
     // Progress and dead letters.
+    ("configure that log;", "name that log again, with --park or in the configuration;"),
     ("`OffsetStore::forget`", "`procession seek --to earliest`"),
     ("`KafkaStore::forget`", "`procession seek --to earliest`"),
     ("`Letters::show_all` or ", ""),
