@@ -86,19 +86,32 @@ impl Ready {
     /// Puts a chain of at least one record at the end of its queue.
     #[inline]
     pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32, work: Work) {
-        let it = groups.get_mut(chain);
-        let is_long = work.is_long(it.len);
-        it.stamp = is_long.into();
-        self.records += records_counted(it.len);
-        self.queues[usize::from(is_long)].push(groups, chain);
+        let is_long = work.is_long(groups.get(chain).len);
+        self.push_to(is_long.into(), groups, chain);
+    }
+
+    /// Like [`push`](Self::push), but it passes the ordinary chains as a long one does.
+    pub(super) fn push_ahead(&mut self, groups: &mut ChainTable, chain: u32) {
+        self.push_to(1, groups, chain);
     }
 
     /// Like [`push`](Self::push), for a chain that only a [probe](Self::pop_probe) takes.
     pub(super) fn push_failed(&mut self, groups: &mut ChainTable, chain: u32) {
+        self.push_to(FAILED, groups, chain);
+    }
+
+    #[inline]
+    fn push_to(&mut self, queue: usize, groups: &mut ChainTable, chain: u32) {
         let it = groups.get_mut(chain);
-        it.stamp = FAILED as u32;
+        it.stamp = queue as u32;
         self.records += records_counted(it.len);
-        self.queues[FAILED].push(groups, chain);
+        self.queues[queue].push(groups, chain);
+    }
+
+    /// The first and the last of the ordinary chains.
+    pub(super) fn ordinary_ends(&self) -> Option<[u32; 2]> {
+        let Queue { first, last } = self.queues[0];
+        (first != NIL).then_some([first, last])
     }
 
     /// Makes the chains that have failed ordinary ones.

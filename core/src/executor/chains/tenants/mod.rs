@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use self::outage::Outage;
 use self::share::{Allotment, Share, Usage};
 use super::chain::{ChainTable, State};
+use super::claims::Claims;
 use super::entries::NIL;
 use super::ready::{Ready, Work};
 use super::timers::Nanos;
@@ -282,9 +283,19 @@ impl Tenants {
     }
 
     #[inline(never)]
-    fn push(&mut self, groups: &mut ChainTable, chain: u32, work: Work) {
-        if self.all[self.of(chain) as usize].circuit.is_open() && self.failed.contains(&chain) {
+    fn push(&mut self, groups: &mut ChainTable, claims: &Claims, chain: u32, work: Work) {
+        let Tenant { circuit, ready, .. } = &self.all[self.of(chain) as usize];
+        let is_retry = |chain| {
+            let it = groups.get(chain);
+            claims.live(it.slot).is_some_and(|live| live.head(it).is_retry())
+        };
+        let has_queued_retries =
+            ready.ordinary_ends().is_some_and(|ends| ends.into_iter().all(is_retry));
+        if circuit.is_open() && self.failed.contains(&chain) {
             self.with_ready(chain, |it| it.push_failed(groups, chain));
+        } else if !circuit.is_open() && has_queued_retries && !is_retry(chain) {
+            // Retries can use up a tenant's limits. Each record of a healthy group would then wait for all of them.
+            self.with_ready(chain, |it| it.push_ahead(groups, chain));
         } else {
             self.with_ready(chain, |it| it.push(groups, chain, work));
         }
@@ -491,7 +502,7 @@ impl super::Chains {
     pub(super) fn push_ready(&mut self, chain: u32, work: Work) {
         match &mut self.tenants {
             None => self.ready.push(&mut self.groups, chain, work),
-            Some(tenants) => tenants.push(&mut self.groups, chain, work),
+            Some(tenants) => tenants.push(&mut self.groups, &self.claims, chain, work),
         }
     }
 
