@@ -1,5 +1,6 @@
 //! Describes a record in the headers of a CloudEvents request in binary mode.
 
+use std::cell::RefCell;
 use std::fmt::{Display, Write};
 use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,6 +20,8 @@ pub(super) const AGENT: &str = concat!("procession/", env!("CARGO_PKG_VERSION"))
 /// For a record's key and headers, once encoded. Common servers accept 8 KiB a line, 16 KiB in all and 100 headers.
 const RECORD_BYTES_MAX: usize = 8000;
 const RECORD_HEADERS_MAX: usize = 64;
+/// The attributes, the credentials and a few record headers.
+const USUAL_HEADERS_MAX: usize = 24;
 /// The start of the year 10000, which RFC 3339 cannot express.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_800);
 /// What the HTTP binding of CloudEvents encodes, besides the bytes that are not ASCII.
@@ -62,8 +65,6 @@ pub(crate) struct EventSettings {
 }
 
 pub(super) struct Events {
-    /// The headers that are the same in all requests.
-    common: HeaderMap,
     /// Percent-encoded.
     subscription: String,
     settings: EventSettings,
@@ -73,19 +74,8 @@ pub(super) struct Events {
 
 impl Events {
     pub(super) fn new(subscription: &str, settings: EventSettings) -> Self {
-        let mut common = HeaderMap::with_capacity(24);
-        common.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        common.insert("ce-specversion", HeaderValue::from_static("1.0"));
-        common.insert("ce-type", HeaderValue::from_static("procession.record"));
-        common.insert("ce-subscription", encoded(subscription.as_bytes()));
         let subscription = percent_encode(subscription.as_bytes(), IN_VALUE).to_string();
-        Self {
-            common,
-            subscription,
-            settings,
-            header_warning: Once::new(),
-            event_warning: Once::new(),
-        }
+        Self { subscription, settings, header_warning: Once::new(), event_warning: Once::new() }
     }
 
     /// The headers and the body.
@@ -99,15 +89,20 @@ impl Events {
         deadline: Option<SystemTime>,
     ) -> Result<(HeaderMap, Bytes), Failure> {
         let (stored, id) = (turn.record(), turn.record_id());
-        let mut headers = self.common.clone();
+        // A clone of a prepared map would have no spare capacity, and grow three times.
+        let mut headers = HeaderMap::with_capacity(USUAL_HEADERS_MAX);
+        headers.insert(USER_AGENT, const { HeaderValue::from_static(AGENT) });
+        headers.insert(name!("ce-specversion"), const { HeaderValue::from_static("1.0") });
+        headers.insert(name!("ce-type"), const { HeaderValue::from_static("procession.record") });
+        headers.insert(name!("ce-subscription"), ascii(&self.subscription));
         let id_value = ascii(id);
         headers.insert(name!("ce-id"), id_value.clone());
         headers.insert(name!("ce-recordid"), id_value);
         headers.insert(name!("ce-recorduid"), ascii(format_args!("{id}-{:016x}", digest(stored))));
         headers.insert(name!("ce-source"), ascii(format_args!("urn:procession:{}", id.log)));
-        headers.insert(name!("ce-partition"), id.partition.get().into());
-        headers.insert(name!("ce-offset"), id.offset.get().into());
-        headers.insert(name!("ce-attempt"), turn.attempt().into());
+        headers.insert(name!("ce-partition"), ascii(id.partition.get()));
+        headers.insert(name!("ce-offset"), ascii(id.offset.get()));
+        headers.insert(name!("ce-attempt"), ascii(turn.attempt()));
         // Epochs are counted separately for each of these.
         let scope = ascii(format_args!("{}-{}-{}", id.log, id.partition.get(), self.subscription));
         headers.insert(name!("ce-fencingscope"), scope);
@@ -303,8 +298,14 @@ fn encoded(value: &[u8]) -> HeaderValue {
 }
 
 fn ascii(value: impl Display) -> HeaderValue {
-    let mut text = String::with_capacity(64);
-    // Writing into a string never fails.
-    let _ = write!(text, "{value}");
-    HeaderValue::try_from(text).expect("the value is printable ASCII")
+    thread_local! {
+        /// Copying from here allocates once. Converting a string with spare capacity allocates twice.
+        static TEXT: RefCell<String> = const { RefCell::new(String::new()) };
+    }
+    TEXT.with_borrow_mut(|text| {
+        text.clear();
+        // Writing into a string never fails.
+        let _ = write!(text, "{value}");
+        HeaderValue::from_str(text).expect("the value is printable ASCII")
+    })
 }
