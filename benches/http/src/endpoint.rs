@@ -34,7 +34,7 @@ struct State {
 impl Endpoint {
     /// Each request takes `work`. The measurement ends after `expected` requests.
     pub(crate) fn start(work: Duration, expected: u64) -> Result<Self> {
-        let runtime = one_thread()?;
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let url = format!("http://{}/", listener.local_addr()?);
         let state = Arc::new(State { work, expected, ..State::default() });
@@ -90,9 +90,4 @@ impl State {
         }
         Ok(Response::new(Empty::new()))
     }
-}
-
-/// The CLI's runtime.
-pub(crate) fn one_thread() -> Result<Runtime> {
-    Ok(Builder::new_multi_thread().worker_threads(1).enable_all().build()?)
 }

@@ -24,8 +24,9 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use procession_core::Record;
 use procession_file::FileLog;
 use tempfile::TempDir;
+use tokio::runtime::Builder;
 
-use self::endpoint::{Endpoint, one_thread};
+use self::endpoint::Endpoint;
 
 /// The CLI's default.
 const CONCURRENCY: u64 = 64;
@@ -84,7 +85,8 @@ fn memory(records: u64) -> Result<()> {
 }
 
 fn bare_loop(uri: Uri, headers: &HeaderMap, records: u64) -> Result<()> {
-    let runtime = one_thread()?;
+    // The CLI's scheduler.
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     let client =
@@ -100,7 +102,7 @@ fn bare_loop(uri: Uri, headers: &HeaderMap, records: u64) -> Result<()> {
             anyhow::Ok(())
         })
     });
-    block_on(try_join_all(loops))?.into_iter().collect()
+    runtime.block_on(try_join_all(loops))?.into_iter().collect()
 }
 
 fn filled(records: u64, keys: u64) -> Result<TempDir> {
