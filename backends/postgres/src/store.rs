@@ -159,7 +159,13 @@ fn committed(commit: &Commit<'_>, row: &PgRow) -> Result<Committed, Error> {
     match (column(row, 0)?, column::<Option<i64>>(row, 1)?.map(epoch)) {
         (true, _) => Ok(Committed::Done),
         (false, Some(newest)) if newest > commit.epoch => Ok(Committed::Fenced(newest)),
-        _ => Err(Error::new(ErrorKind::NotFound, format!("commit {}", commit.key))
-            .with_hint(format!("epoch {} was never claimed, or was forgotten", commit.epoch))),
+        _ => {
+            let hint = format!(
+                "epoch {} was never claimed, or was forgotten; if a restore or a failover has undone a resize or the \
+                 claim, restart the consumer",
+                commit.epoch
+            );
+            Err(Error::new(ErrorKind::NotFound, format!("commit {}", commit.key)).with_hint(hint))
+        }
     }
 }
