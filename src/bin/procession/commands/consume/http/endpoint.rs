@@ -221,7 +221,7 @@ impl Endpoint {
         )
     }
 
-    /// Returns the answer for each record, or `None` if all are done.
+    /// Returns the answer for each record that the response lists.
     fn judge_batch(
         &self,
         answer: &Answer,
