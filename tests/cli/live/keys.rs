@@ -28,6 +28,21 @@ fn an_id_in_two_logs_is_explained_and_redriven_per_log_and_its_pause_is_incomple
 }
 
 #[test]
+fn the_status_names_the_first_parked_keys_and_counts_the_others() {
+    let keys = Vec::from_iter((0..12).map(|n| format!("order-{n}")));
+    let (folder, log) = with_records(&Vec::from_iter(keys.iter().map(|key| (&**key, "bad"))));
+    let policy = Policy::park(folder.open("parked"));
+    let replica = Replica::run(log.subscribe("billing").on_exhausted(policy));
+    let status = || folder.ok(&replica.admin("status"));
+    wait_until(|| status().contains("12 dead letters"));
+    let status = status();
+    let rows = status.lines().filter(|it| it.starts_with("order-") && it.ends_with("parked"));
+    assert_eq!(rows.count(), 10, "{status}");
+    assert_eq!(status.matches("last error: ").count(), 10, "{status}");
+    assert!(status.contains("and 2 more keys\n"), "{status}");
+}
+
+#[test]
 fn a_record_that_blocks_its_partition_is_listed_once() {
     let (folder, log) = with_records(&[("a", "bad"), ("b", "paid")]);
     let replica = Replica::run(

@@ -20,9 +20,13 @@ const OUTCOME_TARGET: &str = "procession_core::consumer::engine::shutdown";
 /// Marks the events of the warnings that a command prints through `on_warning`.
 const HOOK_FIELD: &str = "warning";
 
-/// These have a line for each partition at every start and handoff, which only JSON shows.
-const PARTITION_TARGETS: [&str; 2] =
-    ["procession_core::consumer::driver::claim", "procession_core::consumer::engine::hooks"];
+/// Only JSON shows the information of these: a line for each partition at every start and handoff, and two for each
+/// admin action, which `on_action` also reports.
+const DETAIL_TARGETS: [&str; 3] = [
+    "procession_core::consumer::driver::claim",
+    "procession_core::consumer::engine::hooks",
+    "procession_admin::routes",
+];
 
 static IS_SERVICE: AtomicBool = AtomicBool::new(false);
 /// Set by [`log_warnings`].
@@ -66,7 +70,7 @@ impl Subscriber for Events {
             && level <= level_max()
             && (target.starts_with(LIBRARY) || (target == SERVER_TARGET && level <= Level::WARN))
             && target != OUTCOME_TARGET
-            && (level <= Level::WARN || messages::is_json() || !PARTITION_TARGETS.contains(&target))
+            && (level <= Level::WARN || messages::is_json() || !DETAIL_TARGETS.contains(&target))
             && (is_service()
                 || IF_STUCK.get().is_some()
                 || metadata.fields().field(HOOK_FIELD).is_none())

@@ -11,8 +11,7 @@ use crate::error::CliError;
 use crate::output::names::{self, shell_word};
 use crate::output::{KeyName, Output, note};
 
-const UNSEEN: &str =
-    "no record of this key was seen: it is idle, or misspelled, or needs another --key-format";
+const UNSEEN: &str = "no unfinished record of this key was found: it is idle, or misspelled, or needs another --key-format";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyArgs {

@@ -45,15 +45,19 @@ pub(super) fn run(server: &Server, out: Output) -> Result<(), CliError> {
 }
 
 fn describe(server: &Server, view: &Value) -> String {
-    let keys = match [keys(server, view), letters(server, view)].concat() {
+    let keys = match join([keys(server, view), letters(server, view)]) {
         none if none.is_empty() => {
             let is_stopped = |it: &Value| it["state"] != "active";
             let other = if items(&view["tenants"]).iter().any(is_stopped) { " other" } else { "" };
-            format!("no{other} stuck key was found\n")
+            let scope = if view["complete"] == false { " in this incomplete view" } else { "" };
+            format!("no{other} stuck key was found{scope}\n")
         }
         keys => keys,
     };
-    let sections = [summary(view), members(view), partitions(view), tenants(view), keys];
+    join([summary(view), members(view), partitions(view), tenants(view), keys])
+}
+
+fn join(sections: impl IntoIterator<Item = String>) -> String {
     sections.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
@@ -167,7 +171,7 @@ fn tenants(view: &Value) -> String {
     table.print(None)
 }
 
-/// The view only counts them. Their log has the tenants, and is read only if there are any.
+/// The view only counts them. Their log has the keys and tenants, and is read only if there are any.
 fn letters(server: &Server, view: &Value) -> String {
     let counts = items(&view["partitions"]).iter().filter_map(|it| it["dead_letters"].as_u64());
     let records = counts.fold(0, u64::saturating_add);
@@ -178,7 +182,8 @@ fn letters(server: &Server, view: &Value) -> String {
         let command = server.command(&format!("redrive {selector}"));
         format!("{}{whose}; after fixing the cause: {command}\n", count(records, "dead letter"))
     };
-    let listed = server.get("dead-letters", Query::default().with("limit", 0)).unwrap_or_default();
+    let query = Query::default().with("limit", KEYS_MAX);
+    let listed = server.get("dead-letters", query).unwrap_or_default();
     let of_tenant = |it: &Value| {
         let whose = format!(" of tenant \"{}\"", tenant_name(&it["name"]));
         let records = it["dead_letters"].as_u64().unwrap_or_default();
@@ -187,7 +192,29 @@ fn letters(server: &Server, view: &Value) -> String {
     };
     let by_tenant: String =
         items(&listed["tenants"]).iter().take(KEYS_MAX).map(of_tenant).collect();
-    line(records, "", "--all") + &by_tenant
+    failed_keys(&listed) + &line(records, "", "--all") + &by_tenant
+}
+
+/// The first keys with dead letters, parked ones first.
+fn failed_keys(listed: &Value) -> String {
+    let groups = items(&listed["groups"]);
+    if groups.is_empty() {
+        return String::new();
+    }
+    let [a, b, c] = ["PARTITION", "OFFSET", "RECORDS"].map(|head| (head, Right));
+    let mut table = Table::new([("FAILED KEY", Left), a, b, c, ("KIND", Left)]);
+    for it in groups {
+        let [partition, offset, records, kind, error] =
+            ["partition", "offset", "dead_letters", "kind", "last_error"]
+                .map(|field| text(&it[field]));
+        table.row(
+            [key_name(&it["key"]), partition, offset, records, kind],
+            vec![format!("last error: {error}")],
+        );
+    }
+    let more = listed["total"].as_u64().unwrap_or_default().saturating_sub(groups.len() as u64);
+    let more = (more > 0).then(|| format!("and {}\n", count(more, "more key")));
+    table.print(None) + &more.unwrap_or_default()
 }
 
 /// The keys that run long or wait for more than a worker, oldest record first.

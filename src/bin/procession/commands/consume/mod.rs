@@ -212,7 +212,9 @@ fn report(summary: &Summary, interrupted: usize, config: &Config) -> Result<(), 
     {
         let parked = summary.records_parked;
         let park = shell_word(&park.to_string());
-        note(&format!("records parked: {parked}; see `procession parked list --log {park}`"));
+        note(&format!(
+            "records parked: {parked}; `procession parked list --log {park}` shows those that remain"
+        ));
     }
     match (summary.turns_open.max(interrupted), summary.groups_blocked) {
         (0, 0) => Ok(()),

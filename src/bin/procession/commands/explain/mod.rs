@@ -437,6 +437,11 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
         None => "write:   no waiting record was found".to_owned(),
     }];
     lines.push(format!("route:   the log's router chooses partition {}", it.routed_partition));
+    if it.routed_partition != *partition {
+        lines.push(
+            "         its producer has another partitioner, or the log was resized".to_owned(),
+        );
+    }
     if let Some(member) = &it.member {
         lines.push(format!("member:  {member}"));
     }
