@@ -97,7 +97,9 @@ fn admin_commands_use_the_key_format_of_the_consumer_and_requests_do_not() {
         let run = |words: &str| folder.run(&format!("{admin} {words}"));
         sidecar.wait_for("key \"42\"");
         wait_until(|| run("explain 42").out.starts_with("\"42\" in partition 0: parked"));
-        assert!(run("pause 7").err.contains("no unfinished record of this key"));
+        let unknown = run("pause 7");
+        let note = if format == "long" { "no unfinished record" } else { "its bytes are unknown" };
+        assert!(unknown.err.contains(note), "{unknown:?}");
         let paused = run("pause 42");
         assert!(paused.out.contains("paused key \"42\""), "{paused:?}");
         match format {
