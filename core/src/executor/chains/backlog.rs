@@ -110,12 +110,14 @@ impl Chains {
             return false;
         };
         let (offset, bytes) = (stored.offset, stored.record.size_bytes() as u64);
+        // Only the next record may change the cursor's limit. If a larger one behind it lifted the limit, the cursor
+        // would ask for a read and refuse its first record, without end.
+        if !self.claims.live_mut(slot).is_some_and(|it| it.cursors.needs(index, reader, offset)) {
+            return true;
+        }
         let evicts = self.evicts_on_arrival(slot, index, bytes, now);
-        if !self
-            .claims
-            .live_mut(slot)
-            .is_some_and(|it| it.cursors.offer(index, reader, (offset, bytes), now))
-        {
+        let Some(live) = self.claims.live_mut(slot) else { return true };
+        if !live.cursors.offer(index, (offset, bytes), now) {
             return true;
         }
         let chain = chain.unwrap_or_else(|| self.find_or_add_empty(slot, stored.key()));

@@ -340,23 +340,21 @@ impl Cursors {
         }
     }
 
-    /// Returns whether the group takes this record from this reader.
+    /// Whether this record of the group is the next that it needs from this reader.
     #[inline]
-    pub(super) fn offer(
-        &mut self,
-        index: u32,
-        reader: Feed,
-        (offset, bytes): (Offset, u64),
-        now: Nanos,
-    ) -> bool {
+    pub(super) fn needs(&mut self, index: u32, reader: Feed, offset: Offset) -> bool {
         let group = &mut self.groups[index as usize];
         if group.feed != reader || offset < group.cursor {
             return false;
         }
         let was_finished = group.finished_before.as_ref().is_some_and(|it| it.contains(offset));
-        if self.kept.contains(offset) || was_finished || group.tenant_has(offset) {
-            return false;
-        }
+        !(self.kept.contains(offset) || was_finished || group.tenant_has(offset))
+    }
+
+    /// Returns whether the group has room for a record that it [needs](Self::needs).
+    #[inline]
+    pub(super) fn offer(&mut self, index: u32, (offset, bytes): (Offset, u64), now: Nanos) -> bool {
+        let group = &mut self.groups[index as usize];
         group.misses = 0;
         let is_full = match group.tenant {
             Some(_) => group.tenant_refuses(offset),

@@ -23,7 +23,10 @@ fn finish(cursors: &mut Cursors, index: u32, bytes: u64, now: Nanos) {
 fn pass(cursors: &mut Cursors, offsets: std::ops::Range<u64>) -> Vec<u64> {
     cursors.set_max(MAX, 1);
     cursors.begin_pass(Offset::new(offsets.start), Offset::new(offsets.end));
-    let offer = |at: &u64| cursors.offer((at % 2) as u32, Feed::Pass, (Offset::new(*at), 1), 0);
+    let offer = |at: &u64| {
+        let (index, offset) = ((at % 2) as u32, Offset::new(*at));
+        cursors.needs(index, Feed::Pass, offset) && cursors.offer(index, (offset, 1), 0)
+    };
     let taken = offsets.clone().filter(offer).collect();
     cursors.end_pass(Offset::new(offsets.end));
     taken
@@ -71,7 +74,10 @@ fn of_many_groups_a_fast_one_waits_for_a_slower_one_until_that_has_room_or_is_st
     }
     // The claim's reader finds a record of each at offset 50, when none has room.
     cursors.advance(END);
-    (0..4).for_each(|index| assert!(!cursors.offer(index, Feed::Main, (Offset::new(50), 0), 100)));
+    for index in 0..4 {
+        assert!(cursors.needs(index, Feed::Main, Offset::new(50)));
+        assert!(!cursors.offer(index, (Offset::new(50), 0), 100));
+    }
     finish(&mut cursors, 0, 0, 180);
     assert_eq!(cursors.next_read(max, 1, 100), Need::Waiting);
     let read = Need::Read(Offset::new(50), Budget::new(2, 1 << 18));
