@@ -74,8 +74,8 @@ impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
                 self.world.counters.count(|c| c.claims_with_cursors += 1);
             }
         }
-        if let Some((_, progress)) = &claimed {
-            self.world.stuck.note_progress(key, progress);
+        if let Some((epoch, progress)) = &claimed {
+            self.world.stuck.note_progress(key, *epoch, progress);
         }
         Ok(claimed.map(|(epoch, progress)| match self.world.plan.planted {
             Some(bug) => (epoch, bug.claimed(progress)),
@@ -93,7 +93,7 @@ impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
         let answers = self.inner.commit(batch).await?;
         for (commit, answer) in batch.iter().zip(&answers) {
             if !matches!(answer, Committed::Fenced(_) | Committed::Unknown(_)) {
-                self.world.stuck.note_progress(commit.key, commit.progress);
+                self.world.stuck.note_progress(commit.key, commit.epoch, commit.progress);
             }
         }
         let fenced = answers.iter().filter(|a| matches!(a, Committed::Fenced(_))).count() as u64;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
-use procession_core::{GroupKey, Key, Partition, Progress, Stored};
+use procession_core::{Epoch, GroupKey, Key, Partition, Progress, Stored, Turn};
 
 /// Holds the turns of the largest group, and tracks the stored progress of the others.
 #[derive(Default)]
@@ -15,7 +15,9 @@ pub(crate) struct Stuck(Mutex<State>);
 struct State {
     released: bool,
     turns: Vec<Waker>,
-    progress: BTreeMap<(Arc<str>, Partition), Progress>,
+    /// The size of the largest turn that has hung.
+    turn_bytes: u64,
+    progress: BTreeMap<(Arc<str>, Partition), (Epoch, Progress)>,
 }
 
 impl Stuck {
@@ -24,16 +26,22 @@ impl Stuck {
     }
 
     /// Waits for [`release`](Self::release). It sets no timer, so it cannot hide a lost wake-up.
-    pub(crate) async fn wait(&self) {
+    pub(crate) async fn wait(&self, turn: &Turn) {
+        let bytes = turn.records().iter().map(|it| it.record.size_bytes() as u64).sum();
         poll_fn(|cx| {
             let mut state = self.lock();
             if state.released {
                 return Poll::Ready(());
             }
+            state.turn_bytes = state.turn_bytes.max(bytes);
             state.turns.push(cx.waker().clone());
             Poll::Pending
         })
         .await;
+    }
+
+    pub(crate) fn turn_bytes(&self) -> u64 {
+        self.lock().turn_bytes
     }
 
     pub(crate) fn release(&self) {
@@ -42,11 +50,12 @@ impl Stuck {
         turns.into_iter().for_each(Waker::wake);
     }
 
-    /// The store holds this progress.
-    pub(crate) fn note_progress(&self, key: &Key, progress: &Progress) {
-        self.lock()
-            .progress
-            .insert((Arc::clone(&key.subscription), key.partition), progress.clone());
+    /// The store has held this progress. A stalled member can get its answer after a later owner has.
+    pub(crate) fn note_progress(&self, key: &Key, epoch: Epoch, progress: &Progress) {
+        let (mut state, key) = (self.lock(), (Arc::clone(&key.subscription), key.partition));
+        if state.progress.get(&key).is_none_or(|(latest, _)| *latest <= epoch) {
+            state.progress.insert(key, (epoch, progress.clone()));
+        }
     }
 
     /// Whether the record is of another group, and the subscription has not committed it.
@@ -56,7 +65,7 @@ impl Stuck {
         partition: Partition,
         stored: &Stored,
     ) -> bool {
-        let covers = |progress: &Progress| match progress.isolated() {
+        let covers = |(_, progress): &(Epoch, Progress)| match progress.isolated() {
             Some(isolated) => isolated.covers(stored.offset, stored.key()),
             None => progress.covers(stored.offset),
         };

@@ -165,7 +165,7 @@ async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(
     let world = &context.world;
     let is_stuck = |from_ms| context.elapsed() >= Duration::from_millis(from_ms);
     if world.plan.lag.stuck_from_ms.is_some_and(is_stuck) && Stuck::is_group(turn.group()) {
-        world.stuck.wait().await;
+        world.stuck.wait(turn).await;
     }
     let behaviour = if world.is_calm() {
         Behaviour::Quick

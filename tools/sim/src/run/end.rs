@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Handle, Letters, Log, PartitionExplain, Version};
+use procession_core::{
+    Error, ErrorKind, Handle, HealthProblem, Letters, Log, PartitionExplain, Version,
+};
 use procession_file::disk::{Fault, FaultOp};
 use procession_file::{FileLog, Steps};
 
@@ -87,10 +89,16 @@ impl Run {
         Ok(())
     }
 
-    /// Whether the stuck group may delay others, because its one record is all that its partition can hold.
+    /// Whether the stuck group may delay others, because its one record is all that its partition can hold, or its
+    /// turn exceeds the limit for the payloads of hung turns. The health must report the latter.
     fn is_delay_documented(&self) -> bool {
         let is_single = |it: &PartitionExplain| it.stall.is_some() && it.held.records == 1;
+        let is_blocked = |it: &HealthProblem| matches!(it, HealthProblem::PartitionsBlocked { .. });
+        // A quarter of the budget, of which reloads need a sixteenth.
+        let hung_bytes_max = self.world.plan.consumer.budget_bytes / 4 * 15 / 16;
         self.stalls().iter().any(is_single)
+            || self.world.stuck.turn_bytes() > hung_bytes_max
+                && self.running().any(|it| it.handle.health().problems.iter().any(is_blocked))
     }
 
     /// Why the owned partitions are not read further.

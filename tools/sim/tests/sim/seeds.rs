@@ -113,3 +113,13 @@ fn a_failed_sync_after_the_last_append_loses_nothing() {
         assert_eq!(failure, None, "seed {seed}");
     }
 }
+
+/// 2606, 5958: a stuck group's cursor is full, and its next record is smaller than a later one.
+/// 1755: a stalled member gets the answer to a claim after a later owner has committed.
+#[test]
+fn stuck_groups_leave_the_consumer_idle() {
+    for seed in [2606, 5958, 1755] {
+        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
+        assert_eq!(failure, None, "seed {seed}");
+    }
+}
