@@ -286,6 +286,18 @@ impl GroupEntry {
         };
     }
 
+    /// Up to where a failure of the letter at `at` ends the commands, if its attempt began after those up to `heard`.
+    /// A redrive continues if it covers earlier letters that the scan had passed when the command came.
+    pub(super) fn ended_by_failure(&self, at: Offset, heard: Offset) -> Offset {
+        let Commands { phase, redriven_below, redriven_at, .. } = *self.commands();
+        match phase {
+            Phase::Redriving { kept: Some(kept), .. } if kept.first < at.min(redriven_below) => {
+                heard.min(Offset::new(redriven_at.get() - 1))
+            }
+            _ => heard,
+        }
+    }
+
     /// The letter at `at` has failed in an attempt that began after the commands up to `heard`.
     pub(super) fn fail(&mut self, at: Offset, heard: Offset) {
         self.interrupt(at);

@@ -220,6 +220,7 @@ impl PartitionIndex {
         self.attempts.insert(at, attempts);
         self.postponed.remove(group);
         self.following.remove(group);
+        let heard = self.groups.get(group).map_or(heard, |it| it.ended_by_failure(at, heard));
         self.update(group, |entry| entry.fail(at, heard));
         let kind = self.groups.get(group).map_or(LetterKind::Dead, GroupEntry::kind);
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));

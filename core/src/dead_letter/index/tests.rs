@@ -631,6 +631,26 @@ fn a_redrive_during_a_scan_does_not_overtake_the_letters_that_the_scan_has_kept(
     assert_eq!(fixture.scan(), parked);
 }
 
+#[test]
+fn a_failed_successor_does_not_end_a_redrive_of_the_released_letters_before_it() {
+    for changes_owner in [false, true] {
+        let mut fixture = Fixture::new();
+        let released = fixture.moved("a", 0, LetterKind::Parked, 1);
+        fixture.command(ControlRecord::Release(of("a"), None));
+        let late = fixture.moved("a", 1, LetterKind::Parked, 0);
+        assert_eq!(fixture.scan(), [late]);
+        fixture.command(ControlRecord::Redrive(of("a"), None));
+        fixture.fail(late, 1);
+        if changes_owner {
+            fixture.next_owner();
+        }
+        assert_eq!(fixture.scan(), [released, late]);
+        fixture.done(&[released]);
+        fixture.fail(late, 1);
+        assert_eq!(fixture.scan(), []);
+    }
+}
+
 // ---- Random walks ----
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
