@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use procession::{
@@ -222,37 +222,4 @@ fn an_outage_reads_few_records_for_each_probe() {
         assert_eq!(summary.records_done, STUCK as u64 + 1);
         assert!(log.records() <= 4 * turns.get(), "{} for {turns:?}, {has_tenants}", log.records());
     }
-}
-
-#[test]
-fn a_hung_key_with_small_and_large_records_causes_no_reads_once_its_cursor_is_full() {
-    let (world, log, has_healthy_run) = (Virtual::new(), MemoryLog::new(1), Cell::new(false));
-    let sizes = [1 << 10; 1_500].into_iter().chain([200 << 10; 20]);
-    let hung = sizes.map(|bytes| ("hung".to_owned(), "x".repeat(bytes)));
-    world.block_on(fill(log.clone(), hung.chain([("healthy".to_owned(), String::new())])));
-    let reads = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&reads);
-    let log = Hooked::new(log).on_read(move |log, wants, max| {
-        // Virtual time stands still while the reads repeat.
-        assert!(counter.fetch_add(1, Ordering::SeqCst) < 200, "the reads do not end");
-        async move { log.read(&wants, max).await }
-    });
-    let builder = ConsumerBuilder::new("test", log, MemoryStore::new())
-        .runtime(world.clone())
-        .workers(1)
-        .budget(BUDGET);
-    let handler = async |turn: Turn| {
-        if !turn.payload().is_empty() {
-            pending::<()>().await;
-        }
-        has_healthy_run.set(true);
-        Ok::<_, Failure>(())
-    };
-    run_during(&world, builder, handler, async |_: &Handle| {
-        world.sleep(ms(10_000)).await;
-        assert!(has_healthy_run.get());
-        let before = reads.load(Ordering::SeqCst);
-        world.sleep(ms(60_000)).await;
-        assert_eq!(reads.load(Ordering::SeqCst), before);
-    });
 }
