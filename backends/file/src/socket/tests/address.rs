@@ -105,10 +105,12 @@ fn a_copy_or_backup_never_reaches_the_primary_of_the_original() {
 fn a_folder_that_was_moved_while_open_is_refused_and_its_successor_keeps_its_socket() {
     let (parent, log) = open();
     let (path, moved) = (log.path().to_owned(), parent.path().join("moved"));
-    // Nothing is left to do in the background after this.
-    block_on(log.trim()).unwrap();
+    // Created elsewhere, because the open log may still put its spare segment into an empty folder at its path.
+    let next = parent.path().join("next");
+    drop(options(&next).open_blocking().unwrap());
     fs::rename(&path, &moved).unwrap();
     assert_error(&connect(&moved).unwrap_err(), ErrorKind::Mismatch, "before it was moved");
+    fs::rename(&next, &path).unwrap();
     let _successor = options(&path).open_blocking().unwrap();
     drop(log);
     assert_eq!(outcome(append(&connect(&path).unwrap(), 0)).unwrap(), 0);
