@@ -95,31 +95,30 @@ fn a_run_that_fails_is_shrunk_to_a_short_one_that_fails_alike() {
     assert_eq!(run(&shortest.plan).history, shortest.history);
 }
 
-/// 1832: a power cut while the progress store recovers from a kill.
-/// 3598: a crash during a redrive that includes a dead letter written after the request.
-#[test]
-fn rare_crashes_during_recovery_and_redrive_keep_every_promise() {
-    for seed in [1832, 3598] {
+#[track_caller]
+fn assert_seeds_pass(seeds: &[u64]) {
+    for &seed in seeds {
         let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
         assert_eq!(failure, None, "seed {seed}");
     }
 }
 
+/// 1832: a power cut while the progress store recovers from a kill.
+/// 3598: a crash during a redrive that includes a dead letter written after the request.
+#[test]
+fn rare_crashes_during_recovery_and_redrive_keep_every_promise() {
+    assert_seeds_pass(&[1832, 3598]);
+}
+
 /// All records are committed before a member notices that the log is poisoned.
 #[test]
 fn a_failed_sync_after_the_last_append_loses_nothing() {
-    for seed in [3183, 4529] {
-        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
-        assert_eq!(failure, None, "seed {seed}");
-    }
+    assert_seeds_pass(&[3183, 4529]);
 }
 
 /// 2606, 5958: a stuck group's cursor is full, and its next record is smaller than a later one.
 /// 1755: a stalled member gets the answer to a claim after a later owner has committed.
 #[test]
 fn stuck_groups_leave_the_consumer_idle() {
-    for seed in [2606, 5958, 1755] {
-        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
-        assert_eq!(failure, None, "seed {seed}");
-    }
+    assert_seeds_pass(&[2606, 5958, 1755]);
 }
