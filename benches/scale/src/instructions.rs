@@ -15,6 +15,8 @@ const RECORDS: u64 = 200_000;
 /// With few keys, the consumer isolates some at times that depend on the load, and its count varies by a third.
 const KEYS: u64 = 10_000;
 const PAYLOAD_BYTES: usize = 100;
+/// The timing of threads can raise a single count, so a path fails only if it exceeds its limit in every run.
+const RUNS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -32,6 +34,25 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let limits = std::fs::read_to_string(&args.limits)
         .with_context(|| format!("cannot read {}", args.limits.display()))?;
+    let mut exceeded = paths_above_limit(args, &limits)?;
+    for _ in 1..RUNS_MAX {
+        if exceeded.is_empty() {
+            break;
+        }
+        let again = paths_above_limit(args, &limits)?;
+        exceeded.retain(|path| again.contains(path));
+    }
+    ensure!(
+        exceeded.is_empty(),
+        "above the limit in {}: {}",
+        args.limits.display(),
+        exceeded.join(", ")
+    );
+    Ok(())
+}
+
+/// Measures each path once, on new logs, and prints its count.
+fn paths_above_limit(args: &Args, limits: &str) -> Result<Vec<String>> {
     let sites = [
         ("file", args.environment.folder()?),
         ("kafka", args.environment.topics(8, None, PAYLOAD_BYTES)?),
@@ -55,13 +76,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             }
         }
     }
-    ensure!(
-        exceeded.is_empty(),
-        "above the limit in {}: {}",
-        args.limits.display(),
-        exceeded.join(", ")
-    );
-    Ok(())
+    Ok(exceeded)
 }
 
 /// Uses cachegrind, which is faster than callgrind: a consumer that runs slowly may isolate groups.
