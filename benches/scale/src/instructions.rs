@@ -15,7 +15,7 @@ const RECORDS: u64 = 200_000;
 /// With few keys, the consumer isolates some at times that depend on the load, and its count varies by a third.
 const KEYS: u64 = 10_000;
 const PAYLOAD_BYTES: usize = 100;
-/// The timing of threads can raise a single count, so a path fails only if it exceeds its limit in every run.
+/// A single count on Kafka can be 6 % too high, so a path fails only if it exceeds its limit in every run.
 const RUNS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
