@@ -30,7 +30,7 @@ select_steps() {
 
 # Runs steps in order. A step ends at its first failing command; later steps still run.
 run() {
-    local name started status
+    local name started status cpu
     for name; do
         [[ ${#selected[@]} = 0 || " ${selected[*]} " = *" $name "* ]] || continue
         started=$SECONDS
@@ -39,12 +39,15 @@ run() {
         set +e
         (
             set -e
-            "step_$name"
+            trap 'times >"$work/times-$name"' EXIT
+            ("step_$name")
         )
         status=$?
         set -e
         if [ "$status" = 0 ]; then status=ok; else status=FAILED; fi
-        printf '%-6s %-14s %4s s\n' "$status" "$name" "$((SECONDS - started))" | tee -a "$work/results"
+        # A server that detaches from the step is not counted.
+        cpu=$(awk -F '[ms ]+' '{sum += ($1 + $3) * 60 + $2 + $4} END {print int(sum)}' "$work/times-$name")
+        printf '%-6s %-21s %4s s %5s CPU s\n' "$status" "$name" "$((SECONDS - started))" "$cpu" | tee -a "$work/results"
     done
 }
 
