@@ -52,7 +52,7 @@ spec:
           restartPolicy: Always
       containers:
         - name: procession
-          image: registry.example.com/procession:0.1.4
+          image: registry.example.com/procession:0.1.5
           args:
             - consume
             - kafka://kafka:9092/orders
