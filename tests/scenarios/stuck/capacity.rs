@@ -10,6 +10,11 @@ const MARGIN: f64 = 0.85;
 /// Up to this many of a tenant's stuck keys in a partition may be isolated one by one, unless it is paused or down.
 const TENANT_KEYS_MIN: usize = 16;
 
+/// The payloads that running turns may hold while they hang.
+pub(super) fn hung_bytes_max() -> usize {
+    (LIMITS.hung_mib * MARGIN * f64::from(1 << 20)) as usize
+}
+
 /// The records of keys that are stuck or may be given up, by partition and key.
 #[derive(Default)]
 pub(super) struct Backlog(BTreeMap<(u32, usize), u32>);
@@ -29,16 +34,12 @@ impl Backlog {
     ) -> bool {
         let parts = self.parts(case, (keys, given_up), has_tenants);
         let room = MARGIN * case.budget as f64 / DEFAULT_BUDGET as f64;
-        let hung = self.0.iter().filter(|((_, key), _)| keys[*key].condition == Condition::Hung);
-        let hung_records: u32 = hung.map(|(_, records)| case.batch.min(*records)).sum();
-        let hung_mib = f64::from(hung_records) * case.record_bytes as f64 / f64::from(1 << 20);
         let is_limited = case.has(Setting::KafkaLimit) && !case.has(Setting::Overflow);
         let fills_metadata = |partition| {
             fills_metadata(&parts.iter().filter(|it| it.partition == partition).collect::<Vec<_>>())
         };
         parts.iter().map(Part::used).sum::<f64>() > room
             || exceeds_equal_part(&parts, LIMITS.passed_keys.per_member * room)
-            || hung_mib > LIMITS.hung_mib * MARGIN
             || is_limited
                 && parts
                     .iter()
@@ -68,11 +69,6 @@ impl Backlog {
                 continue;
             }
             let part = parts.entry((partition, has_tenants.then_some(tenant))).or_default();
-            let fails = match condition {
-                Condition::Failing | Condition::Unavailable => true,
-                Condition::Hung => case.has(Setting::TurnTimeout),
-                _ => false,
-            };
             (part.partition, part.is_tenant) = (partition, has_tenants);
             part.keys += 1;
             part.records += records as usize;
@@ -80,7 +76,7 @@ impl Backlog {
             part.has_healthy = !has_tenants || healthy.contains(&tenant);
             part.is_paused =
                 matches!(condition, Condition::TenantPaused | Condition::TenantPostponed);
-            part.is_down |= fails && case.has(Setting::Breaker);
+            part.is_down |= case.fails(condition) && case.has(Setting::Breaker);
         }
         parts.into_values().collect()
     }

@@ -10,6 +10,7 @@ pub(super) const DEFAULT_BUDGET: u64 = 100_000;
 pub(super) const BUDGET_BYTES: u64 = 64 << 20;
 pub(super) const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 pub(super) const SHARED_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const TENANT_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -54,6 +55,8 @@ pub(super) enum Setting {
     /// The source is a file log on the simulated disk, in place of a memory log.
     FileLog,
     Retention,
+    /// The case follows the production checklist within the documented limits, so no wait is excused.
+    NoExcuses,
 }
 
 /// Keys that behave alike, divided evenly among some tenants.
@@ -124,6 +127,15 @@ pub(super) enum TenantFunction {
 impl Case {
     pub(super) fn has(&self, setting: Setting) -> bool {
         self.settings.contains(&setting)
+    }
+
+    /// Whether such a key has transient failures, which a circuit breaker counts.
+    pub(super) fn fails(&self, condition: Condition) -> bool {
+        match condition {
+            Condition::Failing | Condition::Unavailable => true,
+            Condition::Hung => self.has(Setting::TurnTimeout),
+            _ => false,
+        }
     }
 
     /// All keys, set by set. A key's position is its index everywhere.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use super::capacity::hung_bytes_max;
 use super::case::{
     Case, Condition, DEFAULT_BUDGET, GIVE_UP_AFTER, KeySet, Layout, OnFailure, Setting, Step,
     TenantFunction,
@@ -14,6 +15,9 @@ use crate::scenario::pick;
 /// A consumer reads past stuck records at a limited rate, so their total size must not explain a long wait.
 const BACKLOG_BYTES_MAX: usize = 4 << 30;
 const TENANTS_MAX: usize = 500;
+const CHECKLIST_KEYS_MAX: usize = 20_000;
+/// An open breaker must probe stuck keys to find the healthy ones among them. It tries this many within 30 s.
+const PROBED_KEYS_MAX: usize = 36;
 /// Around the breaker's 10 keys, the crash guard's 17 and 64 marks, Kafka's 110 to 140 cursors and 1,000 gaps, and the
 /// 240 and 256 workers.
 const FEW_KEYS: &[usize] =
@@ -63,6 +67,35 @@ pub(super) fn stuck(seed: u64) -> Case {
         author.send_healthy();
     }
     author.finish()
+}
+
+/// As [`stuck`], but with the settings of docs/production.md, and within the limits of docs/limits.md.
+pub(super) fn checklist(seed: u64) -> Case {
+    use Setting::*;
+    let mut case = stuck(seed);
+    (case.policy, case.budget, case.concurrency) = (OnFailure::Park, DEFAULT_BUDGET, 256);
+    case.tenant_concurrency = None;
+    case.settings.retain(|it| matches!(it, Tenants | KafkaLimit | UnlimitedRetries));
+    case.settings.extend([Breaker, TurnTimeout, NoExcuses]);
+    case.settings.extend(case.has(KafkaLimit).then_some(Overflow));
+    // From the fifth kill on, the crash guard runs its suspects one at a time.
+    let mut kills = 0;
+    case.steps.retain(|step| {
+        kills += usize::from(*step == Step::Kill);
+        *step != Step::Kill || kills < 5
+    });
+    let has_tenants = case.has(Tenants);
+    let is_beside_healthy = |set: &KeySet| !has_tenants || set.tenants.start == 0;
+    let opens_breaker =
+        case.sets.iter().any(|it| is_beside_healthy(it) && case.fails(it.condition));
+    let stuck_sets = case.sets.iter().filter(|it| it.condition != Condition::Healthy).count();
+    for set in case.sets.iter_mut().filter(|it| it.condition != Condition::Healthy) {
+        let is_probed =
+            opens_breaker && is_beside_healthy(set) && set.condition != Condition::Paused;
+        let keys_max = if is_probed { PROBED_KEYS_MAX } else { CHECKLIST_KEYS_MAX };
+        set.keys = set.keys.min(keys_max / stuck_sets);
+    }
+    case
 }
 
 /// As [`stuck`], but tenants are postponed or have shared rates, and outages end in the policy.
@@ -129,7 +162,13 @@ pub(super) fn with_sizes(case: Case) -> Case {
     let batch = pick(&mut random, &[1, 1, 1, 1, 4, 64]);
     let bytes = pick(&mut random, &[8, 8, 8, 1 << 10, 20 << 10, 200 << 10, 200 << 10, 1023 << 10]);
     // The simulated disk has small segments.
-    let bytes_max = if case.has(Setting::FileLog) { 8 } else { BACKLOG_BYTES_MAX / case.records() };
+    let mut bytes_max =
+        if case.has(Setting::FileLog) { 8 } else { BACKLOG_BYTES_MAX / case.records() };
+    let hung = case.sets.iter().filter(|it| it.condition == Condition::Hung);
+    let hung_turns = hung.map(|it| it.keys).sum::<usize>().min(case.concurrency);
+    if case.has(Setting::NoExcuses) && hung_turns > 0 {
+        bytes_max = bytes_max.min(hung_bytes_max() / hung_turns / batch as usize);
+    }
     Case { record_bytes: bytes.min(bytes_max), batch, ..case }
 }
 

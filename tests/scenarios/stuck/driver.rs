@@ -283,8 +283,8 @@ impl Driver {
     }
 
     async fn settle(&mut self) -> Result<(), Fault> {
-        let (until, mut lasted) = (self.world.elapsed() + SETTLE_MAX, Duration::ZERO);
-        while self.world.elapsed() < until && lasted < LASTING_MAX {
+        let (since, mut limit, mut lasted) = (self.world.elapsed(), SETTLE_MAX, Duration::ZERO);
+        while self.world.elapsed() < since + limit && lasted < LASTING_MAX {
             self.start()?;
             self.tick(TICK).await?;
             let mut state = self.world.state();
@@ -292,6 +292,10 @@ impl Driver {
                 return Ok(());
             }
             lasted = if state.waits.is_lasting() { lasted + TICK } else { Duration::ZERO };
+            // A search has a deadline, which the step must reach to check it.
+            if state.waits.is_searching() {
+                limit = PATIENCE.min(limit + TICK);
+            }
             state.fired.insert("wait");
         }
         self.world.state().fired.insert(EXCUSED);
@@ -344,7 +348,8 @@ impl Driver {
         let name = self.world.keys[key].name(key);
         let states = handle.explain_group(name.clone()).await.unwrap_or_default();
         let is_suspect = states.iter().any(|it| it.state == GroupCondition::Suspect);
-        if facts.is_guarded && is_suspect && self.kills >= 5 {
+        let may_excuse = self.kills >= 5 && !self.world.case.has(Setting::NoExcuses);
+        if facts.is_guarded && is_suspect && may_excuse {
             self.world.state().waits.excuse_suspect(self.world.keys[key].tenant);
             return Ok(());
         }

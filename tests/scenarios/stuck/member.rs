@@ -15,7 +15,7 @@ use procession_testkit::hooked::{Call, Hooked};
 
 use super::case::{
     BUDGET_BYTES, Case, Condition, GIVE_UP_AFTER, OnFailure, SHARED_INTERVAL, Setting, Step,
-    TenantFunction,
+    TURN_TIMEOUT, TenantFunction,
 };
 use super::world::World;
 use crate::history::Fault;
@@ -187,9 +187,13 @@ fn configure(world: &Arc<World>, logs: &Logs) -> ConsumerBuilder {
             Setting::ParkWhenFull => builder.park_when_full(logs.parked.clone()),
             Setting::KafkaLimit => builder.progress_bytes_max(KAFKA_PROGRESS_BYTES),
             Setting::Overflow => builder.progress_overflow(logs.overflow.clone()),
-            Setting::TurnTimeout => builder.turn_timeout(Duration::from_secs(2)),
+            Setting::TurnTimeout => builder.turn_timeout(TURN_TIMEOUT),
             Setting::UnlimitedRetries => builder.retry(Retry::unlimited()),
-            Setting::Tenants | Setting::GiveUp | Setting::FileLog | Setting::Retention => builder,
+            Setting::Tenants
+            | Setting::GiveUp
+            | Setting::FileLog
+            | Setting::Retention
+            | Setting::NoExcuses => builder,
         };
     }
     builder

@@ -27,6 +27,11 @@ use self::driver::EXCUSED;
 use crate::{assert_rare, for_each_seed, seeds, stored};
 
 #[test]
+fn no_healthy_record_waits_under_the_checklist() {
+    check(40..80, draw::checklist, &["kill", "batch", "isolation", "breaker", "tenant breaker"]);
+}
+
+#[test]
 fn healthy_records_start_while_others_are_stuck() {
     let features = ["kill", "batch", "isolation", "tenant isolation", "breaker", "tenant breaker"];
     check(16..34, draw::stuck, &features);

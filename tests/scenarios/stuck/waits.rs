@@ -6,7 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::case::{Case, Condition, GIVE_UP_AFTER, Key, Setting};
+use super::capacity::hung_bytes_max;
+use super::case::{Case, Condition, GIVE_UP_AFTER, Key, Setting, TURN_TIMEOUT};
 use super::ledger::Ledger;
 
 pub(super) const START_WITHIN: Duration = Duration::from_secs(30);
@@ -16,6 +17,9 @@ const REPORT_WITHIN: Duration = Duration::from_secs(90);
 const PROBE_GAP: Duration = Duration::from_secs(2);
 /// The same for a tenant that shares its probes with all others that are down.
 const SHARED_PROBE_GAP: Duration = Duration::from_secs(62);
+/// The documented intervals of probes while a key has not been tried: without tenants, and with them.
+const PROBE_EVERY: Duration = Duration::from_millis(200);
+const TENANT_PROBE_EVERY: Duration = Duration::from_millis(800);
 /// Longer than the default retries of a record.
 const RETRY_GAP: Duration = Duration::from_secs(15);
 
@@ -29,6 +33,7 @@ pub(super) enum Excuse {
     /// The record is a suspect after five kills, and waits for its turn among hung suspects.
     Suspect,
     /// The breaker of its own tenant, or of a consumer without tenants, still finds failing keys that it had not tried.
+    /// This ends when the breaker has had the time to probe each stuck key once.
     BreakerSearches,
     /// The stuck keys exceed the documented limits. Health lists the stall, or a warning has said that the record's
     /// own tenant is down.
@@ -66,11 +71,16 @@ pub(super) struct Waits {
     reached_at: Option<Duration>,
     probed_at: Option<Duration>,
     succeeded_at: Duration,
+    /// The records in the current member's hung turns, and whether their payloads have exceeded the documented limit.
+    hung_records: usize,
+    exceeds_hung_bytes: bool,
     /// The keys that have gone to the policy with the backlog of an outage.
     given_up: Vec<bool>,
     excuses: BTreeSet<Excuse>,
     /// Whether the last tick excused every waiting record for a reason that does not pass.
     is_lasting: bool,
+    /// Whether the last tick excused a record with [`Excuse::BreakerSearches`].
+    is_searching: bool,
     longest: Duration,
 }
 
@@ -82,6 +92,9 @@ struct Tenant {
     owed: VecDeque<Owed>,
     hung: usize,
     hung_keys: usize,
+    /// The time that its breaker needs to probe each stuck key once, and how much of it the current member has used.
+    search_max: Duration,
+    searched: Duration,
     is_reported_down: bool,
     probed_at: Option<Duration>,
     succeeded_at: Duration,
@@ -97,8 +110,11 @@ struct Owed {
 impl Waits {
     pub(super) fn new(case: &Case, keys: &[Key]) -> Self {
         let mut tenants = vec![Tenant::default(); case.tenants()];
-        for key in keys.iter().filter(|it| it.condition == Condition::Hung) {
-            tenants[key.tenant].hung_keys += 1;
+        let every = if case.has(Setting::Tenants) { TENANT_PROBE_EVERY } else { PROBE_EVERY };
+        for key in keys.iter().filter(|it| it.condition != Condition::Healthy) {
+            let is_hung = key.condition == Condition::Hung;
+            tenants[key.tenant].hung_keys += usize::from(is_hung);
+            tenants[key.tenant].search_max += if is_hung { TURN_TIMEOUT } else { every };
         }
         Self {
             case: case.clone(),
@@ -107,9 +123,12 @@ impl Waits {
             reached_at: None,
             probed_at: None,
             succeeded_at: Duration::ZERO,
+            hung_records: 0,
+            exceeds_hung_bytes: false,
             given_up: vec![false; keys.len()],
             excuses: BTreeSet::new(),
             is_lasting: false,
+            is_searching: false,
             longest: Duration::ZERO,
         }
     }
@@ -122,16 +141,23 @@ impl Waits {
     /// A new member has the full time for each record.
     pub(super) fn member_started(&mut self) {
         self.tried.fill(false);
+        (self.hung_records, self.exceeds_hung_bytes) = (0, false);
         for tenant in &mut self.tenants {
             (tenant.hung, tenant.is_reported_down) = (0, false);
+            tenant.searched = Duration::ZERO;
             tenant.owed.iter_mut().for_each(|it| it.since = tenant.clock);
         }
     }
 
     /// A turn of a stuck key has begun.
-    pub(super) fn began(&mut self, index: usize, key: Key, now: Duration) {
+    pub(super) fn began(&mut self, index: usize, key: Key, records: usize, now: Duration) {
         let tenant = &mut self.tenants[key.tenant];
-        tenant.hung += usize::from(key.condition == Condition::Hung);
+        if key.condition == Condition::Hung {
+            tenant.hung += 1;
+            self.hung_records += records;
+            self.exceeds_hung_bytes |=
+                self.hung_records * self.case.record_bytes > hung_bytes_max();
+        }
         if std::mem::replace(&mut self.tried[index], true) {
             return;
         }
@@ -166,20 +192,23 @@ impl Waits {
         self.excuses.insert(Excuse::Suspect);
     }
 
-    pub(super) fn hang_ended(&mut self, tenant: usize) {
+    pub(super) fn hang_ended(&mut self, tenant: usize, records: usize) {
         self.tenants[tenant].hung -= 1;
+        self.hung_records -= records;
     }
 
     /// Counts the time `passed`, in which a member ran.
     pub(super) fn tick(
         &mut self,
         (now, passed): (Duration, Duration),
-        facts: Facts,
+        mut facts: Facts,
         ledger: &Ledger,
     ) -> Result<(), Overdue> {
+        facts.exceeds_limits |= self.exceeds_hung_bytes;
+        facts.exceeds_limits &= !self.case.has(Setting::NoExcuses);
         let all_hung = || self.tenants.iter().map(|it| self.hung(it, facts));
         let (hung, hung_tenants) = (all_hung().sum(), all_hung().filter(|it| *it > 0).count());
-        self.is_lasting = true;
+        (self.is_lasting, self.is_searching) = (true, false);
         for index in 0..self.tenants.len() {
             let owed = &mut self.tenants[index].owed;
             while owed
@@ -191,7 +220,13 @@ impl Waits {
             let Some(&Owed { key, number, since }) = owed.front() else { continue };
             let excuse = self
                 .excuse_by_workers(index, (hung, hung_tenants), facts)
-                .or_else(|| self.excuse_by_failures(index, now, facts));
+                .or_else(|| self.excuse_by_failures(index, now, facts))
+                .filter(|_| !self.case.has(Setting::NoExcuses));
+            if excuse == Some(Excuse::BreakerSearches) {
+                self.is_searching = true;
+                let slowdown = self.probe_gap(index, facts).div_duration_f64(PROBE_GAP);
+                self.tenants[index].searched += passed.div_f64(slowdown);
+            }
             self.excuses.extend(excuse);
             self.is_lasting &=
                 !matches!(excuse, None | Some(Excuse::BreakerSearches | Excuse::LimitDrains));
@@ -221,6 +256,10 @@ impl Waits {
 
     pub(super) const fn is_lasting(&self) -> bool {
         self.is_lasting
+    }
+
+    pub(super) const fn is_searching(&self) -> bool {
+        self.is_searching
     }
 
     pub(super) const fn excuses(&self) -> &BTreeSet<Excuse> {
@@ -269,11 +308,16 @@ impl Waits {
         let within = |at: Option<Duration>, gap| at.is_some_and(|at| now <= at + gap);
         let probed_at =
             if facts.has_tenants { self.tenants[tenant].probed_at } else { self.probed_at };
-        let shares_probes = facts.is_outage && self.tenants[tenant].is_reported_down;
-        let probe_gap = if shares_probes { SHARED_PROBE_GAP } else { PROBE_GAP };
+        let search_max = match facts.has_tenants {
+            true => self.tenants[tenant].search_max,
+            false => self.tenants.iter().map(|it| it.search_max).sum(),
+        };
         if facts.exceeds_limits && (facts.health_reports || self.tenants[tenant].is_reported_down) {
             Some(Excuse::LimitReported)
-        } else if within(probed_at, probe_gap) && self.can_open_breaker(tenant, facts.has_tenants) {
+        } else if within(probed_at, self.probe_gap(tenant, facts))
+            && self.tenants[tenant].searched < search_max
+            && self.can_open_breaker(tenant, facts.has_tenants)
+        {
             Some(Excuse::BreakerSearches)
         } else {
             (facts.exceeds_limits && within(self.reached_at, RETRY_GAP))
@@ -281,16 +325,16 @@ impl Waits {
         }
     }
 
+    fn probe_gap(&self, tenant: usize, facts: Facts) -> Duration {
+        let shares_probes = facts.is_outage && self.tenants[tenant].is_reported_down;
+        if shares_probes { SHARED_PROBE_GAP } else { PROBE_GAP }
+    }
+
     /// Whether keys that share a breaker with this tenant fail in a way that it counts.
     fn can_open_breaker(&self, tenant: usize, has_tenants: bool) -> bool {
         let mut sets = self.case.sets.iter();
         sets.any(|set| {
-            let counts = match set.condition {
-                Condition::Failing | Condition::Unavailable => true,
-                Condition::Hung => self.case.has(Setting::TurnTimeout),
-                _ => false,
-            };
-            counts && (!has_tenants || set.tenants.contains(&tenant))
+            self.case.fails(set.condition) && (!has_tenants || set.tenants.contains(&tenant))
         })
     }
 }

@@ -90,7 +90,9 @@ impl World {
 
     pub(super) async fn handle(self: Arc<Self>, member: u32, turn: Turn) -> Result<(), Failure> {
         let (index, number) = self.state().payloads.identify(turn.record());
-        let Some(mut open) = self.begin(member, index, number) else { return pending().await };
+        let Some(mut open) = self.begin(member, index, number, turn.records().len()) else {
+            return pending().await;
+        };
         if open.condition == Condition::Hung {
             _ = self.healed.clone().await;
         } else if !self.case.turn.is_zero() {
@@ -131,7 +133,13 @@ impl World {
         Ok(())
     }
 
-    fn begin(&self, member: u32, index: usize, number: u32) -> Option<OpenTurn<'_>> {
+    fn begin(
+        &self,
+        member: u32,
+        index: usize,
+        number: u32,
+        records: usize,
+    ) -> Option<OpenTurn<'_>> {
         let (key, now, mut state) = (self.keys[index], self.elapsed(), self.state());
         if state.member != member {
             return None;
@@ -155,9 +163,9 @@ impl World {
             Condition::Paused | Condition::TenantPaused => {
                 state.fault.get_or_insert_with(|| Fault::new("ran while paused", key.name(index)));
             }
-            _ => state.waits.began(index, key, now),
+            _ => state.waits.began(index, key, records, now),
         }
-        Some(OpenTurn { world: self, member, index, condition, has_succeeded: false })
+        Some(OpenTurn { world: self, member, index, records, condition, has_succeeded: false })
     }
 }
 
@@ -166,6 +174,7 @@ struct OpenTurn<'a> {
     world: &'a World,
     member: u32,
     index: usize,
+    records: usize,
     condition: Condition,
     has_succeeded: bool,
 }
@@ -179,7 +188,7 @@ impl Drop for OpenTurn<'_> {
                 state.waits.succeeded(self.world.keys[self.index].tenant, self.world.elapsed());
             }
             if self.condition == Condition::Hung {
-                state.waits.hang_ended(self.world.keys[self.index].tenant);
+                state.waits.hang_ended(self.world.keys[self.index].tenant, self.records);
             }
         }
     }
