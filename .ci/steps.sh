@@ -3,8 +3,11 @@
 # Source this file from the repository root.
 
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
-# Most builds start cold.
-export CARGO_INCREMENTAL=0
+# A CI machine never builds a crate twice.
+if [ "${CI:-}" = true ]; then export CARGO_INCREMENTAL=0; fi
+# The build of `cargo test-all`. Any other profile or set of features compiles core again.
+# shellcheck disable=SC2034 # The scripts that source this file use it.
+all=(--profile ci --workspace --features "full,kafka-ssl,procession-chaos/kafka")
 # Steps start their own servers, because some of them pause and restart the server.
 unset PROCESSION_KAFKA PROCESSION_KAFKA_SECURE PROCESSION_KAFKA_CA PROCESSION_KAFKA_STATE
 unset PROCESSION_POSTGRES PROCESSION_POSTGRES_STATE PROCESSION_PGBOUNCER
@@ -12,20 +15,23 @@ unset PROCESSION_POSTGRES PROCESSION_POSTGRES_STATE PROCESSION_PGBOUNCER
 work=$(mktemp -d)
 background=
 selected=()
+# Names for lists of steps.
+declare -A groups=()
 touch "$work/results"
 trap '[ -z "$background" ] || kill -- "-$background" 2>/dev/null || true; rm -rf "$work"' EXIT
 
-# Limits the run to the named steps. Without names, all steps run.
+# Limits the run to the named steps and groups. Without names, all steps run.
 select_steps() {
-    local name
+    local name group
     for name; do
-        if ! declare -F "step_$name" >/dev/null; then
+        selected+=("${groups[$name]:-$name}")
+        if [ -z "${groups[$name]:-}" ] && ! declare -F "step_$name" >/dev/null; then
             echo "usage: $0 [STEP...]" >&2
             echo "steps: $(compgen -A function step_ | sed 's/^step_//' | xargs)" >&2
+            for group in "${!groups[@]}"; do echo "group $group: ${groups[$group]}"; done | sort >&2
             exit 2
         fi
     done
-    selected=("$@")
 }
 
 # Runs steps in order. A step ends at its first failing command; later steps still run.

@@ -35,7 +35,7 @@ def seeded(seed: int) -> random.Random:
 def build(example: str, features: str = "", debug: bool = False) -> str:
     """Returns the path of the binary."""
     command = ["cargo", "build", "--quiet", "--example", example, "--features", features]
-    subprocess.run([*command, "--profile=test" if debug else "--release"], cwd=ROOT, check=True)
+    subprocess.run([*command, "--profile=dev" if debug else "--release"], cwd=ROOT, check=True)
     return str(TARGET / ("debug" if debug else "release") / "examples" / example)
 
 

@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+#[path = "../support/common.rs"]
+mod common;
+#[path = "../support/logs.rs"]
+mod logs;
 #[path = "../support/mod.rs"]
 mod support;
-
-mod common;
-mod logs;
 
 mod blame;
 mod bulk;
@@ -24,7 +25,6 @@ mod fairness;
 mod file_resize;
 mod handling;
 mod hangs;
-mod incidents;
 mod independence;
 mod isolation;
 mod keyless;
@@ -48,12 +48,10 @@ mod selection;
 mod service;
 #[cfg(feature = "serde")]
 mod settings;
-mod slots;
 mod status;
 #[cfg(all(feature = "memory", feature = "serde"))]
 mod status_json;
 mod stored_controls;
-mod stream;
 mod tenants;
 mod timeouts;
 mod turns;

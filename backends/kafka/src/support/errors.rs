@@ -254,3 +254,17 @@ pub(crate) fn is_transient_auth_error(code: Code, reason: &str) -> bool {
     matches!(code, Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL)
         && transient.iter().any(|part| reason.contains(part))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A build with TLS never gets this message. `scripts/check-dependencies` finds it in librdkafka's source.
+    #[test]
+    fn a_missing_openssl_names_the_feature() {
+        let why = "Unsupported value \"ssl\": OpenSSL not available at build time";
+        let error = error("connect", KafkaError::ClientCreation(why.to_owned()));
+        assert_eq!(error.kind(), ErrorKind::Config);
+        assert!(error.to_string().contains("`kafka-ssl`"), "{error}");
+    }
+}

@@ -3,6 +3,7 @@
 
 mod changed_topics;
 mod commits;
+mod compat;
 mod conformance;
 mod errors;
 mod explain;

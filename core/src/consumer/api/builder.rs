@@ -811,18 +811,7 @@ impl ConsumerBuilder {
     /// Reports this member's events to an [`Observer`](crate::Observer), so that their order can be
     /// checked. Use one observer per member.
     ///
-    /// The recorder of `procession-ordercheck` writes a history for its checker:
-    ///
-    /// ```
-    /// use procession_ordercheck::Recorder;
-    /// # use procession_core::*;
-    /// # fn f(log: std::sync::Arc<dyn Log>, builder: ConsumerBuilder) -> std::io::Result<()> {
-    /// let recorder = Recorder::create("history.jsonl")?;
-    /// let producer = Producer::builder(log).observer(recorder.clone()).build();
-    /// let consumer = builder.observer(recorder.member("m1")).build();
-    /// // … run, then: recorder.finish(); and `ordercheck check history.jsonl`
-    /// # Ok(()) }
-    /// ```
+    /// The recorder of `procession-ordercheck` writes a history for its checker. Its method `member` has an example.
     ///
     /// Records without a key are reported as unordered. The observer runs under the lock that all
     /// workers of this member share, so a slow observer limits throughput.

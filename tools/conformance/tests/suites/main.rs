@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod backends;
+mod chains;
 mod executors;
 mod memberships;
 mod routers;

@@ -195,6 +195,20 @@ impl Recorder {
     ///
     /// A [`Member`] records until it crashes. After a restart, create another, with the same or a
     /// new name.
+    ///
+    /// With the feature `observer`, it records a consumer:
+    ///
+    /// ```
+    /// use procession_ordercheck::Recorder;
+    /// # use procession_core::*;
+    /// # #[cfg(feature = "observer")]
+    /// # fn f(log: std::sync::Arc<dyn Log>, builder: ConsumerBuilder) -> std::io::Result<()> {
+    /// let recorder = Recorder::create("history.jsonl")?;
+    /// let producer = Producer::builder(log).observer(recorder.clone()).build();
+    /// let consumer = builder.observer(recorder.member("m1")).build();
+    /// // … run, then: recorder.finish(); and `ordercheck check history.jsonl`
+    /// # Ok(()) }
+    /// ```
     pub fn member(&self, name: impl Into<String>) -> Member {
         Member::new(self.clone(), name.into())
     }

@@ -1,5 +1,7 @@
 //! Captures the `tracing` events of the current thread.
 
+#![allow(dead_code, reason = "each test binary uses a part")]
+
 use std::cell::RefCell;
 use std::fmt::Debug;
 use std::sync::Once;

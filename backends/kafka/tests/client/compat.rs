@@ -1,8 +1,5 @@
 //! A consumer resumes from commits written by each release. See `tests/compat/README.md` in the
 //! repository root.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,13 +13,14 @@ use procession_kafka::KafkaLog;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use siphasher::sip::SipHasher13;
-use support::{Admin, Cluster, PATIENCE, topic_name};
+
+use crate::support::{self, Admin, Cluster, PATIENCE, topic_name};
 
 /// One commit per line: label, offset, metadata. The topic had ten records.
-const COMMITS: &str = include_str!("../fixtures/commits-0.1.0.txt");
+const COMMITS: &str = include_str!("../../fixtures/commits-0.1.0.txt");
 
 /// The topic had 120 records of the key "blocked", which failed at offset 2, and then ten of other keys.
-const ISOLATED: &str = include_str!("../fixtures/commits-6162ec9.txt");
+const ISOLATED: &str = include_str!("../../fixtures/commits-6162ec9.txt");
 
 #[test]
 fn a_released_commit_with_an_isolated_group_resumes() {

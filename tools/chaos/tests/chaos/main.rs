@@ -3,6 +3,9 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+#[cfg(feature = "kafka")]
+mod kafka;
+
 use std::collections::HashMap;
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,6 +1,4 @@
 //! Short runs on Kafka: that they find nothing, and that they can find something.
-#![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use std::collections::HashMap;
 use std::process::Command;

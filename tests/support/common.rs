@@ -1,5 +1,7 @@
 //! What the tests of all parts begin with.
 
+#![allow(dead_code, reason = "each test binary uses a part")]
+
 use std::time::Duration;
 
 use procession::{
