@@ -125,6 +125,9 @@ impl Failure {
     /// Like [`postpone`](Self::postpone), but the record's whole [tenant](crate::ConsumerBuilder::tenant) waits, or
     /// without tenants the whole consumer. Use it for an HTTP 429 with `Retry-After`.
     ///
+    /// A retry time limit stands still during the wait, and does not start again. With a
+    /// [circuit breaker](crate::CircuitBreaker), fewer turns run at once after the wait.
+    ///
     /// Only the turns that have already started still run. The wait is at most an hour, and a shorter one does not end
     /// a longer one. It is not stored and belongs to this member: each of the others waits after its own first call.
     #[must_use]
@@ -242,8 +245,9 @@ impl Failure {
         self
     }
 
-    /// For HTTP push: this limits the concurrency as an expired `turn_timeout` does.
-    #[doc(hidden)]
+    /// Marks a transient failure as a timeout of the handler's own client. With a
+    /// [circuit breaker](crate::CircuitBreaker), it then lowers the concurrency as an expired
+    /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) does.
     #[must_use]
     pub const fn timed_out(mut self) -> Self {
         self.symptoms.is_timeout = true;

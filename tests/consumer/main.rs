@@ -9,7 +9,6 @@ mod logs;
 #[path = "../support/mod.rs"]
 mod support;
 
-mod blame;
 mod bulk;
 #[cfg(feature = "json")]
 mod codec;
@@ -31,7 +30,6 @@ mod keyless;
 mod large_records;
 mod observed;
 mod ordering_keys;
-mod outages;
 mod outputs;
 mod overflow;
 mod producer;

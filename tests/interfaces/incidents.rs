@@ -80,15 +80,15 @@ async fn a_bad_record_is_parked_with_its_key(site: &Site) {
 
 async fn many_bad_keys_are_parked_although_they_open_the_breaker(site: &Site) {
     let builder = site.parking().circuit_breaker(CircuitBreaker::default());
-    // If the last records of a quiet log are all bad, they look like an outage until others come.
+    // If the last records of a quiet log are all bad, they look like an outage until 32 others succeed.
     let light_traffic = async |_: &Handle| {
-        for key in KEYS..KEYS + 12 {
+        for key in KEYS..KEYS + 40 {
             fill(site.log.clone(), [(format!("g{key}"), "0".to_owned())]).await;
-            site.world.sleep(ms(10_000)).await;
+            site.world.sleep(ms(3_000)).await;
         }
     };
     let summary = site.during(builder, fails_keys(60), light_traffic).await;
-    assert_eq!((summary.records_parked, site.ledger.done()), (300, RECORDS + 12 - 300));
+    assert_eq!((summary.records_parked, site.ledger.done()), (300, RECORDS + 40 - 300));
 }
 
 async fn a_panic_is_retried(site: &Site) {

@@ -2,7 +2,7 @@
 //!
 //! It decides when a probe may start. Its owner keeps the waiting groups, and chooses among them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::time::Instant;
 
 use super::timeline::{Nanos, Timeline};
@@ -19,7 +19,7 @@ const BACK_OFF_PARTS: u64 = 8;
 const BACK_OFF_MAX: Nanos = 30_000_000_000;
 /// While a probe may still find a healthy group, the interval grows by at most this factor.
 const SEARCH_FACTOR_MAX: u64 = 4;
-const ERROR_BYTES_MAX: usize = 1024;
+pub(crate) const ERROR_BYTES_MAX: usize = 1024;
 
 /// The settings of a [`Circuit`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,13 +28,13 @@ pub(crate) struct CircuitRules {
     pub(crate) min_groups: usize,
     pub(crate) probe_every: Nanos,
     pub(crate) backs_off: bool,
+    /// The number of its tenant, for [`stagger`].
+    pub(crate) tenant: u32,
     pub(crate) give_up_after: Option<Nanos>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Circuit {
-    /// The hashes of distinct groups whose record failed for the first time. Each success removes the oldest.
-    evidence: VecDeque<u64>,
     /// When the first record failed after the last success.
     failing_since: Option<Nanos>,
     open: Option<Box<Open>>,
@@ -55,7 +55,7 @@ struct Open {
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
-    /// Too few of its groups have failed. It is open only while many tenants fail, or a last attempt waits for a success.
+    /// Too few of its groups have failed. It is open only while many tenants fail, or to measure `give_up_after`.
     is_weak: bool,
     given_up: Option<GivenUp>,
 }
@@ -80,15 +80,14 @@ pub(crate) enum Fate {
 /// A transient failure of a turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CircuitFailure<'a> {
-    /// The hash of its group, if the failure counts towards opening the breaker.
-    pub(crate) evidence: Option<u64>,
-    pub(crate) is_unavailable: bool,
+    /// The dependency is down for the owner of this breaker.
+    pub(crate) is_down: bool,
+    /// The record had not failed before.
+    pub(crate) is_first: bool,
     /// Many tenants are failing.
     pub(crate) is_common: bool,
-    /// As an attempt, it would be the record's last.
-    pub(crate) is_last: bool,
-    /// No success has shown yet that the record is to blame.
-    pub(crate) is_in_doubt: bool,
+    /// The record goes to the failure policy, unless the dependency is down.
+    pub(crate) is_exhausted: bool,
     pub(crate) error: &'a str,
 }
 
@@ -96,17 +95,6 @@ impl Circuit {
     /// The latest failure, while it is open.
     pub(crate) fn error(&self) -> Option<&str> {
         self.open.as_ref().map(|open| open.error.as_str())
-    }
-
-    pub(crate) fn set_error(&mut self, error: &str) {
-        if let Some(open) = &mut self.open {
-            truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
-        }
-    }
-
-    /// By how many the failing groups outnumber the successes, until that opens it.
-    pub(crate) fn failing_groups(&self) -> usize {
-        self.evidence.len()
     }
 
     pub(crate) const fn is_open(&self) -> bool {
@@ -200,30 +188,24 @@ impl Circuit {
         }
     }
 
-    pub(crate) fn failed(&mut self, failure: CircuitFailure<'_>, rules: CircuitRules, now: Nanos) {
-        let CircuitFailure { evidence, is_unavailable, is_common, is_last, is_in_doubt, error } =
-            failure;
-        let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_weak);
-        if !is_own {
-            if let Some(group) = evidence
-                && !self.evidence.contains(&group)
-            {
-                self.evidence.push_back(group);
-            }
-            if evidence.is_some() {
-                self.failing_since.get_or_insert(now);
-            }
-            is_own = is_unavailable || self.evidence.len() >= rules.min_groups;
+    /// Opens or closes the breaker. After an outage, it stays open while a group waits that `has_untried` records.
+    pub(crate) fn failed(
+        &mut self,
+        failure: CircuitFailure<'_>,
+        has_untried: bool,
+        rules: CircuitRules,
+        now: Nanos,
+    ) {
+        let CircuitFailure { is_down, is_first, is_common, is_exhausted, error } = failure;
+        let is_own = is_down || has_untried && self.is_open() && !self.is_weak();
+        if is_first && !is_own {
+            self.failing_since.get_or_insert(now);
         }
-        let awaits_success = (is_last || self.is_open()) && is_in_doubt;
-        // At its last attempt, one bad record reaches the policy as usual.
-        let limit = rules.give_up_after.filter(|_| rules.backs_off && !is_last);
+        let limit = rules.give_up_after.filter(|_| rules.backs_off && !is_exhausted);
         let failing_since = self.failing_since.filter(|since| {
             limit.is_some_and(|limit| now.saturating_sub(*since) >= limit.min(NO_SUCCESS_MAX))
         });
-        if is_own {
-            self.evidence = VecDeque::new();
-        } else if !is_common && !awaits_success && failing_since.is_none() {
+        if !is_own && !is_common && failing_since.is_none() {
             self.open = None;
             return;
         }
@@ -231,22 +213,23 @@ impl Circuit {
         let new = || Box::new(Open { rules, since, probed_at: now, ..Open::default() });
         let open = self.open.get_or_insert_with(new);
         (open.is_weak, open.failed_at) = (!is_own, now);
-        self.set_error(error);
+        truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
     }
 
-    /// Returns true if the success has closed the breaker. `enough` successes do.
+    /// Returns true if the success has closed the breaker. `enough` successes do, and none if that is `None`.
     #[inline]
-    pub(crate) fn succeeded(&mut self, enough: usize, now: Nanos) -> bool {
+    pub(crate) fn succeeded(&mut self, enough: Option<usize>, now: Nanos) -> bool {
         self.failing_since = None;
         let Some(open) = &mut self.open else {
-            self.evidence.pop_front();
             return false;
         };
         (open.since, open.given_up) = (now, None);
         // As in TCP slow start, the number of running turns doubles while they succeed.
         (open.permits, open.successes) = (open.permits + 2, open.successes + 1);
-        let recovered = open.successes >= enough
-            || now.saturating_sub(*open.first_success.get_or_insert(now)) >= RECOVERY;
+        let recovered = enough.is_some_and(|enough| {
+            open.successes >= enough
+                || now.saturating_sub(*open.first_success.get_or_insert(now)) >= RECOVERY
+        });
         self.open.take_if(|_| recovered).is_some()
     }
 }
@@ -274,8 +257,14 @@ impl Open {
             true => BACK_OFF_MAX,
         };
         let grown = self.probed_at.saturating_sub(self.since) / BACK_OFF_PARTS;
-        grown.min(longest).min(BACK_OFF_MAX).max(probe_every)
+        (grown - stagger(grown, self.rules.tenant)).min(longest).min(BACK_OFF_MAX).max(probe_every)
     }
+}
+
+/// Up to a quarter of `time`, and different for each tenant. Otherwise tenants that have overloaded a shared service
+/// together would always call it together.
+pub(crate) const fn stagger(time: Nanos, mut tenant: u32) -> Nanos {
+    sample_below(time / 4, &mut tenant)
 }
 
 /// Where the next probe looks among `count` places. The samples begin at 0, and are spread evenly however many are `taken`.

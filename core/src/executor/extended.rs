@@ -84,7 +84,7 @@ extended_executor! {
 
     // The limits and pauses of tenants.
     fn set_concurrency(self: &mut Self, turns: usize);
-    fn cap_tenant(self: &mut Self, cap: Option<(GroupKey, usize)>);
+    fn cap_tenant(self: &mut Self, name: &GroupKey, turns: Option<usize>);
     fn set_portion(self: &mut Self, portion: Portion, now: Instant);
     fn set_tenant_limits(self: &mut Self, name: Option<&GroupKey>, limits: TenantLimits);
     fn set_tenant_paused(self: &mut Self, name: &GroupKey, paused: bool, now: Instant) -> bool;

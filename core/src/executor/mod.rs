@@ -15,7 +15,9 @@ mod turn;
 mod window;
 
 pub use chains::{Chains, ChainsOptions};
-pub(crate) use circuit::{Circuit, CircuitFailure, CircuitRules, Fate, sample_below};
+pub(crate) use circuit::{
+    Circuit, CircuitFailure, CircuitRules, ERROR_BYTES_MAX, Fate, sample_below, stagger,
+};
 pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
 pub(crate) use extended::ExtendedExecutor;
 pub use hold::Hold;

@@ -229,6 +229,7 @@ pub struct TenantCounts {
 }
 
 /// What a failed turn has done to the circuit breaker of its tenant.
+#[derive(Default)]
 pub(crate) struct TenantFailure {
     pub(crate) was_open: bool,
     pub(crate) is_open: bool,

@@ -146,6 +146,7 @@ fn with_the_breaker_an_outage_of_a_command_spends_no_attempts() {
         let script = "[ -e failed ] || { touch failed; exit 69; }";
         let ended = folder.run(&format!("{EXEC}{option} --attempts 1 --exec {script}"));
         assert_eq!(ended.code, Some(code), "{ended:?}");
+        assert_eq!(ended.err.contains("pass --circuit-breaker"), code == 1, "{ended:?}");
     }
 }
 

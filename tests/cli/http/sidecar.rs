@@ -1,8 +1,8 @@
 //! Starting, outages, health, shutting down and logging.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use procession::Record;
@@ -185,4 +185,28 @@ fn every_message_can_be_json() {
     let failed: Vec<_> = lines.iter().filter(|it| it["warning"] == "failed").collect();
     let [failed] = failed[..] else { panic!("{lines:?}") };
     assert!(failed["level"] == "warn" && failed["subscription"] == "s" && failed["offset"] == 0);
+}
+
+#[test]
+fn a_record_that_crashes_the_service_is_parked() {
+    let (folder, (crash, crashes)) = (Folder::new(), mpsc::channel::<mpsc::Sender<()>>());
+    let mut server = Server::start(move |_| {
+        let (is_down, waits) = mpsc::channel();
+        crash.send(is_down).unwrap();
+        _ = waits.recv();
+        Reply::Close
+    });
+    folder.send("log", &[("bad", "1")]);
+    folder.write("c.toml", "retry_for = \"10m\"");
+    let sidecar = Sidecar::start(&folder, &consume(&server, "--park parked --config c.toml"));
+    for times in 1..=8 {
+        let is_down = crashes.recv_timeout(Duration::from_secs(60)).unwrap();
+        wait_until(|| sidecar.messages().matches("accepts connections").count() >= times);
+        server.down();
+        drop(is_down);
+        wait_until(|| sidecar.messages().matches("waiting for http").count() >= times);
+        server.up();
+    }
+    wait_until(|| parked_keys(&folder) == ["bad"]);
+    assert_eq!(server.requests().len(), 8);
 }

@@ -18,6 +18,8 @@ const TENANTS_MAX: usize = 500;
 const CHECKLIST_KEYS_MAX: usize = 20_000;
 /// An open breaker must probe stuck keys to find the healthy ones among them. It tries this many within 30 s.
 const PROBED_KEYS_MAX: usize = 36;
+/// That holds for a tenant while fewer than 100 fail, because from then on they share their probes.
+const OTHER_TENANTS_MAX: usize = 99 - PROBED_KEYS_MAX;
 /// Around the breaker's 10 keys, the crash guard's 17 and 64 marks, Kafka's 110 to 140 cursors and 1,000 gaps, and the
 /// 240 and 256 workers.
 const FEW_KEYS: &[usize] =
@@ -94,6 +96,10 @@ pub(super) fn checklist(seed: u64) -> Case {
             opens_breaker && is_beside_healthy(set) && set.condition != Condition::Paused;
         let keys_max = if is_probed { PROBED_KEYS_MAX } else { CHECKLIST_KEYS_MAX };
         set.keys = set.keys.min(keys_max / stuck_sets);
+        if opens_breaker && !is_beside_healthy(set) {
+            set.tenants.end =
+                set.tenants.end.min(set.tenants.start + OTHER_TENANTS_MAX / stuck_sets);
+        }
     }
     case
 }

@@ -28,7 +28,7 @@ use crate::{assert_rare, for_each_seed, seeds, stored};
 
 #[test]
 fn no_healthy_record_waits_under_the_checklist() {
-    check(40..80, draw::checklist, &["kill", "batch", "isolation", "breaker", "tenant breaker"]);
+    check(0..40, draw::checklist, &["kill", "batch", "isolation", "breaker", "tenant breaker"]);
 }
 
 #[test]

@@ -104,6 +104,12 @@ impl ExtensionHandle<'_> {
         self.0.engine().map_or(Duration::ZERO, |it| it.options().drain_within)
     }
 
+    /// Whether [`ConsumerBuilder::circuit_breaker`] is set.
+    #[must_use]
+    pub fn has_circuit_breaker(&self) -> bool {
+        self.0.engine().is_some_and(|it| it.options().circuit_breaker.is_some())
+    }
+
     /// Whether turns can [emit](Turn::emit).
     #[must_use]
     pub fn has_outputs(&self) -> bool {

@@ -6,42 +6,37 @@ use crate::executor::{CircuitRules, Timeline};
 
 /// Stops a consumer from spending attempts while a dependency of its handler is down.
 ///
-/// | State | Turns | Transient failures | Ends when |
-/// |---|---|---|---|
-/// | Closed | Run normally | Count as attempts | Groups with a newly failing record outnumber successful turns by [`min_groups`](Self::min_groups), that many first attempts in a row fail, or a handler returns [`Failure::unavailable`](crate::Failure::unavailable) |
-/// | Open | One probe per [`probe_every`](Self::probe_every), and two more for each success | Do not count | As many turns as the concurrency have succeeded, none is waiting, only failed records wait after `min_groups` new ones have succeeded, or successes span 5 seconds |
+/// It judges the dependency by the first attempts of records. The manual's page "Handling failures" (`docs/failure.md`)
+/// has the table of its states:
+///
+/// - While the dependency is *up*, a failing record gets its retries, and then reaches the [`Policy`](crate::Policy).
+/// - While it is *degraded*, because many records fail, their last attempts are repeated for up to 15 minutes.
+/// - While it is *down*, because [`min_groups`](Self::min_groups) records in a row have failed or a handler has returned
+///   [`Failure::unavailable`](crate::Failure::unavailable), the breaker is open and failures are no attempts.
+///
+/// Permanent failures and panics neither change the state nor are affected by it. Timeouts count as transient failures.
+/// A failure with a [requested delay](crate::Failure::retry_after) counts only if it is `unavailable`.
+///
+/// # Probes
+/// An open breaker starts one probe per [`probe_every`](Self::probe_every), and two more for each success. It closes
+/// when as many turns as the concurrency have succeeded, successes span 5 seconds, or only failing records are left.
 ///
 /// Probes prefer the newest records that have not failed, so older bad records delay a healthy group by
-/// a few probe intervals for each partition. Only the first failure of a record can open the breaker. A few bad records
-/// therefore reach the [`Policy`](crate::Policy) as usual; many wait until other records succeed.
-/// Permanent failures and panics neither open the breaker nor are affected by it. Timeouts count as
-/// transient failures. A failure with a [requested delay](crate::Failure::retry_after) opens it only if it is
-/// `unavailable`.
-///
-/// # Blame
-/// A record is to blame if it fails, then another turn of its tenant starts and succeeds, and then it fails again. If its
-/// turn started right after a success, that failure is an attempt even while a breaker is open.
-///
-/// Without such a success, the last attempt is repeated while two or more groups are failing: for up to 15 minutes, or
-/// without limit once they are `min_groups`. Under `until_end`, only the latter applies. It is also repeated up to 32
-/// times while many records fail and then succeed. Only `Failure::unavailable` protects a group that fails alone.
+/// a few probe intervals for each partition.
 ///
 /// # Overload
-/// When a turn exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) and no later one has overtaken it, the
-/// concurrency is lowered to half of the turns that succeeded meanwhile. Successes raise it again. One more turn may run
-/// for a record that has not timed out. While the timeouts are those of one tenant, only that is limited.
+/// The concurrency is lowered when turns exceed the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) together, or
+/// return [`Failure::timed_out`](crate::Failure::timed_out) or [`Failure::postpone_tenant`](crate::Failure::postpone_tenant).
+/// Successes raise it again.
 ///
 /// # Tenants
-/// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules. It also
-/// opens on weaker evidence:
-///
-/// - While a last attempt waits for a success. It waits at least a minute for each failing group of the tenant.
-/// - At one failure, while failing tenants outnumber successful turns by `min_groups`.
+/// With [tenants](crate::ConsumerBuilder::tenant), each has its own state, limit and breaker. While failing tenants
+/// outnumber successful turns by `min_groups`, one failure opens a tenant's breaker.
 ///
 /// A tenant's probes back off: the interval grows to an eighth of the time since its last success, up to 30 seconds.
-/// While it has groups that have not failed, or the evidence is weak, it grows to at most four times `probe_every`.
+/// While it has groups that have not failed, or is not known to be down, it grows to at most four times `probe_every`.
 ///
-/// The consumer's breaker opens at ten times that number of tenants. The failing tenants then share their probes, and
+/// The consumer's breaker opens at ten times `min_groups` failing tenants. The failing tenants then share their probes, and
 /// each gets one within 300 intervals. Tenants that have not failed still run.
 ///
 /// While a breaker is open, the consumer still reads, isolates backlogs, commits, hands over partitions
@@ -113,6 +108,7 @@ impl CircuitBreaker {
             min_groups: self.min_groups,
             probe_every: Timeline::span(self.probe_every),
             backs_off: is_of_tenant,
+            tenant: 0,
             give_up_after: self.give_up_after.map(Timeline::span),
         }
     }

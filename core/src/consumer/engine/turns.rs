@@ -96,13 +96,14 @@ impl Engine {
         }
         match self.blame(running, &failure, &error, now) {
             Blame::Record => {}
-            Blame::NewOutage | Blame::Outage => return running.excused(&failure.0, failure.1, now),
+            Blame::Outage => return running.excused(&failure.0, failure.1, now),
             Blame::Undecided(delay) => {
                 let scope =
                     Scope { partition: running.claim.partition, key: running.group.clone() };
                 let offset = running.offset_of(running.records_done(&failure.0));
-                let error =
-                    format!("{error}; the last attempt is repeated, because other keys fail too");
+                let error = format!(
+                    "{error}; the last attempt is repeated, because the service may be at fault"
+                );
                 self.locked(|state| state.add_failed(scope, offset, &error, true));
                 self.log_retry(running, offset, running.attempt, &error);
                 return running.excused(&failure.0.retry_after(delay), failure.1, now);
@@ -143,7 +144,8 @@ impl Engine {
         }
         let offset = running.offset_of(running.records_done(&failure));
         let reason = failure.postponed_for();
-        self.locked(|state| state.postponed(running, offset, later(now, delay), reason));
+        let restarts_at = (!failure.postpones_tenant()).then(|| later(now, delay));
+        self.locked(|state| state.postponed(running, offset, restarts_at, reason));
         running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
     }
 
@@ -159,8 +161,7 @@ impl Engine {
         if !is_transient || self.options().circuit_breaker.is_none() {
             return Blame::Record;
         }
-        let offset = running.offset_of(running.records_done(failure));
-        self.update(|state, effects| state.blame(running, offset, (failure, error), now, effects))
+        self.update(|state, effects| state.blame(running, failure, error, now, effects))
     }
 
     /// Makes the dead-letter commands that were given during a pause apply to the first turn after it.

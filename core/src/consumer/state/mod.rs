@@ -12,8 +12,8 @@ mod controls;
 mod crash_guard;
 mod dead_letter;
 mod delay;
+mod dependency;
 mod effects;
-mod evidence;
 mod executor;
 mod failed_groups;
 #[cfg(test)]
@@ -26,7 +26,6 @@ mod lifecycle;
 mod machine;
 mod no_success;
 mod outputs;
-mod overload;
 mod presence;
 mod rates;
 mod reloads;

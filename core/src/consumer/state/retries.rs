@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use super::dependency::Stopped;
 use crate::consumer::attempt::{Attempt, NextRetry, WARN_AFTER};
 use crate::executor::{Scope, Turn, TurnId};
+use crate::runtime::later;
 use crate::types::{Claim, Offset};
 
 type RecordKey = (Claim, Offset);
@@ -23,6 +25,8 @@ pub(super) struct Retries {
 struct Failing {
     since: Instant,
     warn_after: Duration,
+    /// For how long time had stood still at its last failure.
+    standstill: Stopped,
 }
 
 impl Retries {
@@ -31,11 +35,15 @@ impl Retries {
         &mut self,
         attempt: Attempt,
         limit: Duration,
+        standstill: Stopped,
         now: Instant,
     ) -> Option<NextRetry> {
         let earlier = self.failing.remove(&attempt.record).filter(|_| attempt.number > 1);
-        let mut failing = earlier
-            .unwrap_or_else(|| Failing { since: now, warn_after: WARN_AFTER.min(limit / 4 * 3) });
+        let mut failing = earlier.unwrap_or_else(|| Failing {
+            since: now,
+            standstill,
+            warn_after: WARN_AFTER.min(limit / 4 * 3),
+        });
         let elapsed = now.saturating_duration_since(failing.since);
         let left = limit.saturating_sub(elapsed);
         let delay = attempt.requested.unwrap_or_else(|| attempt.back_off.min(left));
@@ -49,6 +57,13 @@ impl Retries {
         }
         self.failing.insert(attempt.record, failing);
         Some(NextRetry { delay, warn })
+    }
+
+    /// Extends the time limit by the growth of `standstill`.
+    pub(super) fn stood_still(&mut self, record: RecordKey, standstill: Stopped, now: Instant) {
+        if let Some(failing) = self.failing.get_mut(&record) {
+            failing.since = later(failing.since, failing.standstill.advance(standstill)).min(now);
+        }
     }
 
     /// Whether a failure of `record` now would not be retried within `limit`.
@@ -163,9 +178,9 @@ mod tests {
     #[test]
     fn a_first_attempt_restarts_the_clock() {
         let (mut clock, start) = (Retries::default(), Instant::now());
-        assert!(clock.failed(attempt(1), LIMIT, start).is_some());
-        assert!(clock.failed(attempt(1), LIMIT, start + LIMIT).is_some());
-        assert!(clock.failed(attempt(2), LIMIT, start + 2 * LIMIT).is_none());
+        assert!(clock.failed(attempt(1), LIMIT, Default::default(), start).is_some());
+        assert!(clock.failed(attempt(1), LIMIT, Default::default(), start + LIMIT).is_some());
+        assert!(clock.failed(attempt(2), LIMIT, Default::default(), start + 2 * LIMIT).is_none());
         assert!(clock.failing.is_empty());
     }
 
@@ -182,7 +197,7 @@ mod tests {
         let mut clock = Retries::default();
         let (turn, record) = (TurnId { index: 0, generation: 0 }, attempt(1).record);
         for finished in [true, false] {
-            clock.failed(attempt(1), LIMIT, Instant::now());
+            clock.failed(attempt(1), LIMIT, Default::default(), Instant::now());
             clock.started(turn, record);
             clock.ended(turn, finished);
             assert_eq!((clock.failing.is_empty(), clock.running.len()), (finished, 0));

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use super::dependency::{Call, Stamp};
 use crate::consumer::report::Warning;
 use crate::executor::{Turn, TurnId};
 use crate::runtime::later;
@@ -27,20 +28,11 @@ pub(crate) struct RunningTurns {
     held_since: Option<Instant>,
 }
 
-/// What had happened when a turn started.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Stamp {
+pub(super) struct Started {
+    since: Instant,
     /// Its record had not failed.
     pub(super) is_first: bool,
-    pub(super) successes: u64,
-    /// These two are set only with a circuit breaker.
-    pub(super) failures: u64,
-    pub(super) follows_success: bool,
-}
-
-pub(super) struct Started {
-    pub(super) since: Instant,
-    pub(super) stamp: Stamp,
+    stamp: Stamp,
     /// An operator wants it dropped.
     is_cancelled: bool,
     partition: PartitionId,
@@ -52,10 +44,17 @@ pub(super) struct Started {
 impl RunningTurns {
     /// Returns true if the driver must set its timer.
     #[inline]
-    pub(super) fn started(&mut self, turn: &Turn, stamp: Stamp, since: Instant) -> bool {
+    pub(super) fn started(
+        &mut self,
+        turn: &Turn,
+        is_first: bool,
+        stamp: Stamp,
+        since: Instant,
+    ) -> bool {
         let (partition, offset, group) = (turn.partition(), turn.offset(), turn.group().cloned());
         let started = Started {
             since,
+            is_first,
             stamp,
             is_cancelled: false,
             partition,
@@ -87,8 +86,13 @@ impl RunningTurns {
         self.turns.remove(&id)
     }
 
-    pub(super) fn get(&self, id: TurnId) -> Option<&Started> {
-        self.turns.get(&id)
+    pub(super) fn get_mut(&mut self, id: TurnId) -> Option<&mut Started> {
+        self.turns.get_mut(&id)
+    }
+
+    /// Whether no running turn has started before this one.
+    pub(super) fn is_oldest(&self, id: TurnId) -> bool {
+        self.turns.get(&id).is_some_and(|own| self.turns.values().all(|it| it.since >= own.since))
     }
 
     #[inline]
@@ -108,7 +112,7 @@ impl RunningTurns {
 
     /// Whether the turn has that mark, and still runs.
     pub(crate) fn is_cancelled(&self, id: TurnId) -> bool {
-        self.get(id).is_some_and(|turn| turn.is_cancelled)
+        self.turns.get(&id).is_some_and(|turn| turn.is_cancelled)
     }
 
     /// Returns a warning for each turn that has become slow, oldest first, and when to check again. After `None`, the
@@ -167,6 +171,10 @@ pub(super) fn group_hash(partition: PartitionId, group: Option<&GroupKey>, offse
 }
 
 impl Started {
+    pub(super) const fn call<'a>(&'a mut self, tenant: Option<&'a GroupKey>) -> Call<'a> {
+        Call { tenant, since: self.since, stamp: &mut self.stamp }
+    }
+
     pub(super) fn group_hash(&self) -> u64 {
         group_hash(self.partition, self.group.as_ref(), self.offset)
     }

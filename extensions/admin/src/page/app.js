@@ -145,7 +145,7 @@ function renderHeader() {
   show(byId("problems"), partial, problems.map(({ kind, error, cause, remedy, member }) => {
     const lastError = kind === "circuit_open" ? status.circuit_error : error;
     return html("p", { class: `problem ${live ? "warn" : "bad"}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Cause: ${visible(cause)}.`, lastError && ` Last error: ${visible(lastError)}`);
-  }));
+  }), status.slowdowns.map((it) => html("p", { class: "problem warn" }, `Slowed: ${visible(it)}`)));
 }
 
 function renderWithoutConsumer() {
@@ -324,6 +324,7 @@ function explanation(group) {
   const record = group.head?.record;
   const form = record && [plural(record.payload_bytes, "byte"), record.payload_encoding === "base64" && "Base64", record.truncated && "truncated"];
   const details = [
+    group.slowdown && ["Slowed", visible(group.slowdown)],
     group.last_error && ["Last error", html("pre", { class: "bad" }, visible(group.last_error))],
     record && [`Payload (${form.filter(Boolean).join(", ")})`, html("pre", {}, visible(record.payload ?? "(tombstone)"))],
   ].filter(Boolean);

@@ -16,6 +16,7 @@ function findings(view) {
     [view.paused_tenants.length, "paused tenant", "warn"],
     [view.paused_groups.length, "paused key", "warn"],
     [view.health.problems.length, "problem", "warn"],
+    [view.slowdowns.length, "slowdown", "warn"],
   ].filter(([number]) => number > 0).map(([number, noun, tone]) => [plural(number, noun), tone]);
 }
 

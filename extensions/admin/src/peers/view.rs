@@ -38,6 +38,7 @@ fn merge(here: Replica, peers: Vec<Replica>, has_peers: bool) -> Value {
     };
     let members = first("members", |it| !items(it).is_empty()).unwrap_or_else(|| json!([]));
     view["circuit_error"] = json!(first("circuit_error", Value::is_string));
+    view["slowdowns"] = json!(slowdowns(&replicas));
     view["health"] = health(&replicas);
     for field in COUNTS {
         replicas.iter().skip(1).for_each(|it| add_counts(&mut view[field], &it.body[field]));
@@ -84,6 +85,22 @@ fn joined(replicas: &[Replica], field: &str, label: &str) -> Vec<Value> {
         objects.retain(Value::is_object);
         objects.iter_mut().for_each(|it| it[label] = json!(replica.member));
         all.extend(objects);
+    }
+    all
+}
+
+/// With several replicas, each entry names its member.
+fn slowdowns(replicas: &[Replica]) -> Vec<String> {
+    let mut all = Vec::new();
+    for Replica { body, .. } in replicas {
+        let member = body["member"].as_str().filter(|_| replicas.len() > 1);
+        let prefix = member.map(|name| format!("{name}: ")).unwrap_or_default();
+        all.extend(
+            items(&body["slowdowns"])
+                .iter()
+                .filter_map(Value::as_str)
+                .map(|it| format!("{prefix}{it}")),
+        );
     }
     all
 }

@@ -38,6 +38,8 @@ pub struct GroupStatus {
     pub worker: Option<String>,
     /// The last failure of that record, with its sources. It may be truncated.
     pub last_error: Option<String>,
+    /// The entry of [`Status::slowdowns`](crate::Status::slowdowns) for its tenant, or else for the consumer.
+    pub slowdown: Option<String>,
     /// Its unfinished records in the source log, as far as they have been read.
     pub records: u64,
     /// Its records in dead-letter and park logs that have not been redriven or discarded.
@@ -189,6 +191,7 @@ impl GroupStatus {
             attempts: 0,
             worker: None,
             last_error: None,
+            slowdown: None,
             records: 0,
             dead_letters: 0,
             outputs_unsent: 0,
@@ -320,6 +323,9 @@ impl fmt::Display for GroupStatus {
         }
         if let Some(error) = &self.last_error {
             write!(f, ", last error: {}", GroupKey::from(error.as_str()))?;
+        }
+        if let Some(slowdown) = &self.slowdown {
+            write!(f, "; {}", GroupKey::from(slowdown.as_str()))?;
         }
         if let Some(barrier) = &self.barrier {
             write!(f, "; behind {barrier}")?;

@@ -42,6 +42,9 @@ pub struct Status {
     pub delay: Option<Duration>,
     /// The latest failure while the [circuit breaker](crate::CircuitBreaker) is open. It may be truncated.
     pub circuit_error: Option<String>,
+    /// What holds back the consumer and up to ten tenants, and why: a service that is degraded or down, a lowered
+    /// concurrency, a requested wait, or hung turns. The wording is not stable.
+    pub slowdowns: Vec<String>,
     /// The counters since the start.
     pub counters: Summary,
     /// What it holds, and its limits.

@@ -1,15 +1,11 @@
-//! The consumer's [`Circuit`], with the turns that wait for it and the records that it has excused.
+//! The consumer's [`Circuit`], with the turns that wait for it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::latest::LatestAttempts;
 use super::probes::{Near, Place, Probes, place_of};
-use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
-use crate::consumer::state::running::group_hash;
 use crate::executor::{Circuit, CircuitFailure, CircuitRules, Fate, Timeline, Turn, TurnId};
-use crate::failure::Failure;
 use crate::types::{Claim, GroupCursor, GroupKey, Offset};
 
 /// With tenants, it takes this many times `min_groups` failing tenants. Fewer are probed each by itself.
@@ -19,12 +15,8 @@ pub(super) struct Breaker {
     rules: CircuitRules,
     circuit: Circuit,
     time: Timeline,
-    /// Records that failed without spending an attempt, until their next turn starts.
-    excused: HashSet<(Claim, Offset)>,
-    /// The running turns of such records.
-    retrying: HashSet<TurnId>,
-    /// Empty with tenants.
-    latest: LatestAttempts,
+    /// The hashes of the tenants with a newly failing record, until they open it. Each success removes the oldest.
+    failing_tenants: VecDeque<u64>,
     search: Search,
     waiting: Probes,
 }
@@ -38,8 +30,6 @@ struct Search {
     running: HashMap<TurnId, Place>,
     /// Where to look for each probe that a success has allowed.
     near: Vec<Near>,
-    /// A record has failed and then succeeded, so the cause is not bad records.
-    has_recovered: bool,
 }
 
 /// What a transient failure means.
@@ -47,13 +37,11 @@ struct Search {
 pub(crate) enum Blame {
     /// It counts as an attempt.
     Record,
-    /// It does not count, and has opened the breaker.
-    NewOutage,
     /// It does not count.
     Outage,
     /// It would be the last attempt, and the record may not be to blame. It is repeated after this time.
     Undecided(Duration),
-    /// The outage or the retries have lasted too long, so the policy applies.
+    /// The outage has lasted too long, so the policy applies.
     GivenUp,
 }
 
@@ -71,9 +59,7 @@ impl Breaker {
             rules: config.rules(false),
             circuit: Circuit::default(),
             time: Timeline::default(),
-            excused: HashSet::new(),
-            retrying: HashSet::new(),
-            latest: LatestAttempts::new(config.min_groups),
+            failing_tenants: VecDeque::new(),
             search: Search::default(),
             waiting: Probes::default(),
         }
@@ -88,64 +74,34 @@ impl Breaker {
         self.circuit.error()
     }
 
-    pub(super) fn set_error(&mut self, error: &str) {
-        self.circuit.set_error(error);
-    }
-
-    /// Whether the transient failure of the record at `offset` counts towards opening a breaker.
-    pub(super) fn is_evidence(&self, running: &Running, offset: Offset, failure: &Failure) -> bool {
-        let has_failed = running.attempt > 1 || self.retrying.contains(&running.id);
-        // A requested delay says when this record can run, which tells nothing about the others.
-        (!has_failed || offset != running.offset)
-            && (failure.is_unavailable() || failure.delay().is_none())
-    }
-
-    /// Whether so many tenants fail that their failures are no attempts.
+    /// Whether so many tenants fail that one failure opens the breaker of a tenant.
     pub(super) fn do_many_fail(&self) -> bool {
-        self.is_open() || self.circuit.failing_groups() >= self.rules.min_groups
+        self.is_open() || self.failing_tenants.len() >= self.rules.min_groups
     }
 
-    /// The failure of this record was no attempt.
-    pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
-        self.excused.insert(record);
-    }
-
-    /// The `new` record runs instead of the `old` one.
-    pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
-        if !self.excused.is_empty() && self.excused.remove(&old) {
-            self.excuse(new);
-        }
-    }
-
-    /// The record at `offset` had a transient failure. With tenants, it counts for its `tenant` instead of its group.
+    /// With tenants, only their number opens it, and only successes close it.
     pub(super) fn failed(
         &mut self,
-        (running, tenant): (&Running, Option<&GroupKey>),
-        offset: Offset,
-        (failure, is_unavailable): (&Failure, bool),
+        failure: CircuitFailure<'_>,
+        tenant: Option<&GroupKey>,
         now: Instant,
-    ) -> Blame {
-        let evidence = self.is_evidence(running, offset, failure).then(|| match tenant {
-            Some(_) => GroupCursor::hash_of(tenant),
-            None => group_hash(running.claim.partition, running.group.as_ref(), offset),
-        });
-        if let Some(group) = evidence {
-            self.latest.failed(running.id, group);
+    ) {
+        let mut is_down = failure.is_down;
+        if tenant.is_some() {
+            let hash = GroupCursor::hash_of(tenant);
+            if failure.is_first && !self.failing_tenants.contains(&hash) {
+                self.failing_tenants.push_back(hash);
+            }
+            is_down = self.is_open()
+                || self.failing_tenants.len() >= self.rules.min_groups * TENANTS_FACTOR;
         }
-        let is_down = is_unavailable || evidence.is_some() && self.latest.have_all_failed();
-        let failure = CircuitFailure {
-            evidence,
-            is_unavailable: is_down && tenant.is_none(),
-            ..CircuitFailure::default()
-        };
-        let min_groups = self.rules.min_groups * if tenant.is_some() { TENANTS_FACTOR } else { 1 };
-        let (rules, was_open) = (CircuitRules { min_groups, ..self.rules }, self.is_open());
-        self.circuit.failed(failure, rules, self.time.observe(now));
-        if !self.is_open() {
-            return Blame::Record;
+        let failure = CircuitFailure { is_down, is_common: false, ..failure };
+        self.circuit.failed(failure, self.has_untried(), self.rules, self.time.observe(now));
+        if self.is_open() {
+            self.failing_tenants.clear();
+        } else {
+            self.search = Search::default();
         }
-        self.excuse((running.claim, offset));
-        if was_open { Blame::Outage } else { Blame::NewOutage }
     }
 
     /// See [`Circuit::give_up`]. If it returns true, the caller must take the deferred turns.
@@ -169,7 +125,6 @@ impl Breaker {
     /// Returns true if it was open. The caller must then take the deferred turns.
     pub(super) fn close(&mut self) -> bool {
         self.search = Search::default();
-        self.latest.clear();
         std::mem::take(&mut self.circuit).is_open()
     }
 
@@ -177,35 +132,21 @@ impl Breaker {
         self.circuit.restart();
     }
 
-    /// The record has reached the policy.
-    pub(super) fn forget(&mut self, record: (Claim, Offset)) {
-        self.excused.remove(&record);
-    }
-
     /// A turn has succeeded. Returns true if that closed the breaker.
     #[inline]
     pub(super) fn succeeded(
         &mut self,
         concurrency: usize,
+        is_down: bool,
         tenants_wait: impl FnOnce() -> bool,
         now: Instant,
     ) -> bool {
         if !self.is_open() {
-            // A closed circuit does not need the time.
-            return self.circuit.succeeded(0, 0);
-        }
-        if self.latest.have_all_failed() {
-            // The turn began before them.
+            self.failing_tenants.pop_front();
             return false;
         }
-        let are_only_bad_left =
-            self.latest.have_all_succeeded() && !self.has_untried() && !self.search.has_recovered;
-        let enough = if are_only_bad_left || self.waiting.is_empty() && !tenants_wait() {
-            0
-        } else {
-            concurrency
-        };
-        let closed = self.circuit.succeeded(enough, self.time.observe(now));
+        let enough = if self.waiting.is_empty() && !tenants_wait() { 0 } else { concurrency };
+        let closed = self.circuit.succeeded((!is_down).then_some(enough), self.time.observe(now));
         if closed {
             self.search = Search::default();
         }
@@ -219,11 +160,8 @@ impl Breaker {
     }
 
     /// Keeps a turn until it is chosen as a probe. Those that have run before come last.
-    pub(super) fn defer(&mut self, turn: Turn, is_postponed: bool) {
-        if is_postponed
-            || turn.attempt() > 1
-            || self.excused.contains(&(turn.claim(), turn.offset()))
-        {
+    pub(super) fn defer(&mut self, turn: Turn, has_run: bool) {
+        if has_run {
             self.waiting.add_failed(turn);
         } else {
             self.waiting.add_untried(turn);
@@ -257,12 +195,7 @@ impl Breaker {
     }
 
     #[inline]
-    pub(super) fn started(&mut self, turn: &Turn, has_tenants: bool) {
-        if !self.excused.is_empty() && self.excused.remove(&(turn.claim(), turn.offset())) {
-            self.retrying.insert(turn.id());
-        } else if turn.attempt() == 1 && !has_tenants {
-            self.latest.started(turn.id());
-        }
+    pub(super) fn started(&mut self, turn: &Turn) {
         if self.is_open() {
             self.search.running.insert(turn.id(), place_of(turn));
         }
@@ -270,23 +203,13 @@ impl Breaker {
 
     #[inline]
     pub(super) fn ended(&mut self, id: TurnId, succeeded: bool) {
-        let was_excused = !self.retrying.is_empty() && self.retrying.remove(&id);
         if self.is_open() {
             let place = self.search.running.remove(&id);
             if succeeded {
-                self.latest.succeeded(id);
-                self.search.has_recovered |= was_excused;
-                if place.is_some() && self.latest.have_all_failed() {
-                    self.latest.clear();
-                }
                 let sides = |place| [Near::Below(place), Near::Above(place)];
                 self.search.near.extend(place.map_or([Near::Anywhere; 2], sides));
             }
         }
-    }
-
-    pub(super) fn release(&mut self, claim: Claim) {
-        self.excused.retain(|(of, _)| *of != claim);
     }
 }
 
@@ -298,18 +221,14 @@ mod tests {
     const CONFIG: CircuitBreaker =
         CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1), give_up_after: None };
 
-    fn fail(breaker: &mut Breaker, offset: u64, group: &str, now: Instant) -> Blame {
-        breaker.failed(
-            (&Running::of(&turn(offset, group)), None),
-            Offset::new(offset),
-            (&Failure::transient("bad"), false),
-            now,
-        )
+    fn fail(breaker: &mut Breaker, is_down: bool, tenant: Option<u32>, now: Instant) {
+        let failure = CircuitFailure { is_down, is_first: true, ..CircuitFailure::default() };
+        breaker.failed(failure, tenant.map(|it| it.to_string().into()).as_ref(), now);
     }
 
     fn succeed(breaker: &mut Breaker, now: Instant) -> bool {
         breaker.ended(turn(9, "good").id(), true);
-        breaker.succeeded(8, || false, now)
+        breaker.succeeded(8, false, || false, now)
     }
 
     fn probe(breaker: &mut Breaker, now: Instant) -> Option<u64> {
@@ -320,36 +239,32 @@ mod tests {
     }
 
     #[test]
-    fn it_opens_when_distinct_failing_groups_outnumber_successes() {
+    fn it_opens_when_distinct_failing_tenants_outnumber_successes() {
         let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
-        for (offset, group) in (0..).zip(["a", "a", "a", "b"]) {
-            assert_eq!(fail(&mut breaker, offset, group, now), Blame::Record);
-        }
+        (0..58).for_each(|it| fail(&mut breaker, true, Some(it / 2), now));
         succeed(&mut breaker, now);
-        let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
-        assert_eq!(
-            breaker.failed((&retry, None), retry.offset, (&Failure::transient("bad"), false), now),
-            Blame::Record
-        );
-        assert_eq!(fail(&mut breaker, 5, "d", now), Blame::Record);
-        assert_eq!(fail(&mut breaker, 6, "e", now), Blame::NewOutage);
-        assert_eq!(fail(&mut breaker, 7, "f", now), Blame::Outage);
+        fail(&mut breaker, true, Some(29), now);
+        assert!(breaker.do_many_fail() && !breaker.is_open());
+        fail(&mut breaker, true, Some(30), now);
+        assert!(breaker.is_open());
+    }
+
+    #[test]
+    fn after_an_outage_a_failure_closes_it_if_only_failed_records_wait() {
+        for has_run in [false, true] {
+            let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
+            fail(&mut breaker, true, None, now);
+            breaker.defer(turn(0, "any"), has_run);
+            fail(&mut breaker, false, None, now);
+            assert_eq!(breaker.is_open(), !has_run);
+        }
     }
 
     #[test]
     fn probes_are_spaced_prefer_untried_turns_and_multiply_with_successes() {
         let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
-        let first = Running::of(&turn(0, "bad"));
-        assert_eq!(
-            breaker.failed(
-                (&first, None),
-                first.offset,
-                (&Failure::unavailable("down"), true),
-                now
-            ),
-            Blame::NewOutage
-        );
-        (0..5).for_each(|offset| breaker.defer(turn(offset, "any"), false));
+        fail(&mut breaker, true, None, now);
+        (0..5).for_each(|offset| breaker.defer(turn(offset, "any"), offset == 0));
         let at = |seconds| now + Duration::from_secs(seconds);
         assert_eq!(
             [0, 1, 1, 2].map(|s| probe(&mut breaker, at(s))),

@@ -1,7 +1,6 @@
 //! The gate that decides whether a turn may start: limits, pauses and the circuit breaker.
 
 mod breaker;
-mod latest;
 mod pauses;
 mod probes;
 
@@ -13,11 +12,9 @@ use std::time::{Duration, Instant};
 
 use self::breaker::Breaker;
 use self::pauses::Pauses;
-use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Fate, RateLimiter, Scope, Spacing, Timeline, Turn, TurnId};
-use crate::failure::Failure;
+use crate::executor::{CircuitFailure, Fate, RateLimiter, Scope, Spacing, Timeline, Turn, TurnId};
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId};
 
@@ -142,12 +139,6 @@ impl Admission {
         self.breaker.as_ref()?.error()
     }
 
-    pub(super) fn set_circuit_error(&mut self, error: &str) {
-        if let Some(breaker) = &mut self.breaker {
-            breaker.set_error(error);
-        }
-    }
-
     /// False if [`defers`](Self::defers) is `None` for every turn.
     #[inline]
     pub(super) fn may_defer(&self) -> bool {
@@ -177,9 +168,9 @@ impl Admission {
         self.wait_of_all().filter(|_| self.breaker.as_mut().is_some_and(|it| !it.admits(turn)))
     }
 
-    pub(super) fn defer(&mut self, turn: Turn, wait: Wait, is_postponed: bool) {
+    pub(super) fn defer(&mut self, turn: Turn, wait: Wait, has_run: bool) {
         match &mut self.breaker {
-            Some(breaker) if wait == Wait::Circuit => breaker.defer(turn, is_postponed),
+            Some(breaker) if wait == Wait::Circuit => breaker.defer(turn, has_run),
             _ => self.paused_turns.push(turn),
         }
     }
@@ -200,28 +191,20 @@ impl Admission {
         self.breaker.as_ref().is_some_and(|breaker| !breaker.has_untried())
     }
 
+    /// If this closes the circuit breaker, the caller must take the deferred turns.
     pub(super) fn turn_failed(
         &mut self,
-        turn: (&Running, Option<&GroupKey>),
-        offset: Offset,
-        failure: (&Failure, bool),
+        failure: CircuitFailure<'_>,
+        tenant: Option<&GroupKey>,
         now: Instant,
-    ) -> Blame {
-        self.breaker.as_mut().map_or(Blame::Record, |it| it.failed(turn, offset, failure, now))
-    }
-
-    pub(super) fn is_evidence(&self, running: &Running, offset: Offset, failure: &Failure) -> bool {
-        self.breaker.as_ref().is_some_and(|it| it.is_evidence(running, offset, failure))
+    ) {
+        if let Some(breaker) = &mut self.breaker {
+            breaker.failed(failure, tenant, now);
+        }
     }
 
     pub(super) fn do_many_fail(&self) -> bool {
         self.breaker.as_ref().is_some_and(Breaker::do_many_fail)
-    }
-
-    pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
-        if let Some(breaker) = &mut self.breaker {
-            breaker.excuse(record);
-        }
     }
 
     /// See [`Breaker::give_up`]. With tenants, each gives up by itself.
@@ -248,38 +231,19 @@ impl Admission {
         }
     }
 
-    /// The record has reached the policy.
-    pub(super) fn forget(&mut self, record: (Claim, Offset)) {
-        if let Some(breaker) = &mut self.breaker {
-            breaker.forget(record);
-        }
-    }
-
-    /// The `new` record runs instead of the `old` one.
-    pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
-        if let Some(breaker) = &mut self.breaker {
-            breaker.replace(old, new);
-        }
-    }
-
     /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.
     #[inline]
     pub(super) fn turn_ended(
         &mut self,
         id: TurnId,
         succeeded: bool,
+        is_down: impl FnOnce() -> bool,
         tenants_wait: impl FnOnce() -> bool,
         now: Instant,
     ) -> bool {
         let Some(breaker) = &mut self.breaker else { return false };
         breaker.ended(id, succeeded);
-        succeeded && breaker.succeeded(self.concurrency, tenants_wait, now)
-    }
-
-    pub(super) fn release(&mut self, claim: Claim) {
-        if let Some(breaker) = &mut self.breaker {
-            breaker.release(claim);
-        }
+        succeeded && breaker.succeeded(self.concurrency, is_down(), tenants_wait, now)
     }
 
     /// Until when no turn may start. `writes` counts the turns being written to dead-letter logs.
@@ -308,7 +272,7 @@ impl Admission {
     #[inline]
     pub(super) fn turn_started(&mut self, turn: &Turn, now: Instant) {
         if let Some(breaker) = &mut self.breaker {
-            breaker.started(turn, self.has_tenants);
+            breaker.started(turn);
         }
         if let Some(rate) = &mut self.rate {
             rate.started(self.time.observe(now));

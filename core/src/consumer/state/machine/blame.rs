@@ -1,169 +1,130 @@
-//! Decides whether a transient failure is an attempt, from the evidence and the circuit breakers.
+//! Decides whether a transient failure is an attempt, and opens the circuit breakers.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::State;
 use crate::consumer::attempt::Running;
 use crate::consumer::report::Warning;
 use crate::consumer::state::admission::Blame;
+use crate::consumer::state::dependency::Failed;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::evidence::{Failed, Finding};
 use crate::consumer::state::running::group_hash;
-use crate::executor::{CircuitFailure, ExtendedExecutor, TenantFailure};
-use crate::failure::{Failure, truncate};
-use crate::runtime::later;
-use crate::types::Offset;
-
-/// The longest backoff of a last attempt that is repeated because turns fail at random.
-const REPEAT_WITHIN: Duration = Duration::from_secs(1);
-const ERROR_BYTES_MAX: usize = 1024;
+use crate::executor::{CircuitFailure, ExtendedExecutor, TurnId};
+use crate::failure::Failure;
+use crate::types::GroupKey;
 
 impl State {
-    /// The record at `offset` had a transient failure, in a consumer with a circuit breaker.
+    /// A turn had a transient failure, in a consumer with a circuit breaker.
     pub(crate) fn blame(
         &mut self,
         running: &Running,
-        offset: Offset,
-        (failure, error): (&Failure, &str),
+        failure: &Failure,
+        error: &str,
         now: Instant,
         effects: &mut Effects,
     ) -> Blame {
         if !self.assignment.owns(running.claim) {
             return Blame::Record;
         }
-        truncate(error, ERROR_BYTES_MAX).clone_into(&mut self.last_error);
-        if failure.symptoms().is_timeout {
-            self.note_timeout(running.id, now, effects);
-        }
-        let (record, tenant) = ((running.claim, offset), self.tenant_of_turn(running.id));
+        let (partition, offset) =
+            (running.claim.partition, running.offset_of(running.records_done(failure)));
         let attempt = if offset == running.offset { running.attempt } else { 1 };
-        let retry = self.config.options.retry.clone();
-        let failed = Failed {
-            partition: running.claim.partition,
-            group: group_hash(running.claim.partition, running.group.as_ref(), offset),
-            tenant: tenant.as_ref(),
-            stamp: self.running.get(running.id).map(|it| it.stamp).unwrap_or_default(),
-            failure,
-            is_last: attempt >= retry.attempts_max()
-                || retry
-                    .time_limit()
-                    .is_some_and(|it| self.retries.is_out_of_time(record, it, now)),
-        };
-        let finding = self.examine(failed, offset != running.offset, now);
-        let of_breakers =
-            self.ask_breakers((running, offset), (failed, finding), error, now, effects);
-        let back_off = || retry.waited(attempt).saturating_sub(retry.waited(attempt - 1));
-        let blame = match (of_breakers, finding) {
-            (Blame::GivenUp, _) => Blame::GivenUp,
-            (_, Finding::Blamed { since, times }) if failure.symptoms().is_unanswered => {
-                // If the record crashes the dependency, each crash has opened the breaker and restarted its time limit.
-                let is_out_of_time = times >= retry.crashes_max()
-                    && retry.time_limit().is_some_and(|it| later(since, it) <= now);
-                if failed.is_last || is_out_of_time {
-                    self.close_circuit(now, effects);
-                }
-                if is_out_of_time { Blame::GivenUp } else { Blame::Record }
-            }
-            (_, Finding::Blamed { .. }) => Blame::Record,
-            (Blame::Record, Finding::InDoubt) if failed.is_last => {
-                Blame::Undecided(back_off().max(REPEAT_WITHIN))
-            }
-            (Blame::Record, Finding::Random) if failed.is_last => {
-                Blame::Undecided(back_off().min(REPEAT_WITHIN))
-            }
-            _ => of_breakers,
-        };
-        match blame {
-            Blame::Record | Blame::GivenUp => self.admission.forget(record),
-            Blame::Undecided(_) => self.admission.excuse(record),
-            Blame::NewOutage | Blame::Outage => {
-                self.admission.excuse(record);
-                self.note_wait(running.id, now, now, effects);
-            }
+        let (record, tenant) = ((running.claim, offset), self.tenant_of_turn(running.id));
+        self.update_retry_clock(running.id, record, now);
+        let (options, tenant) = (&self.config.options, tenant.as_ref());
+        let is_last_attempt = attempt >= options.retry.attempts_max()
+            || options
+                .retry
+                .time_limit()
+                .is_some_and(|it| self.retries.is_out_of_time(record, it, now));
+        let may_be_at_end =
+            is_last_attempt && options.until_end && self.running.is_oldest(running.id);
+        let group = group_hash(partition, running.group.as_ref(), offset);
+        let Some(turn) = self.running.get_mut(running.id) else { return Blame::Record };
+        let (head, mut call) = (turn.group_hash(), turn.call(tenant));
+        if offset != running.offset {
+            // The earlier records of the turn count as a turn that has succeeded.
+            let concurrency = self.admission.concurrency();
+            self.dependency.succeeded(&mut call, Some(head), concurrency, now);
+            self.dependency.ended(&mut call, now);
+            *call.stamp = self.dependency.started(None, tenant, now);
         }
-        if blame == Blame::Record && attempt > 1 || matches!(blame, Blame::Undecided(_)) {
+        if failure.symptoms().is_timeout {
+            let lowered = self.dependency.timed_out(&call, now);
+            effects.warnings.extend(lowered.map(|turns| Warning::Overloaded { turns }));
+        }
+        // A requested delay says when this record can run, which tells nothing about the others.
+        let is_counted = failure.delay().is_none() || failure.is_unavailable();
+        let is_first = is_counted && !self.dependency.has_failed(group);
+        let failed = Failed { partition, group, failure, error, is_last_attempt, may_be_at_end };
+        let repeat = if is_counted { self.dependency.failed(&mut call, failed, now) } else { None };
+        let is_down = self.dependency.is_down(tenant);
+        let is_exhausted = is_last_attempt && repeat.is_none();
+        let failure = CircuitFailure {
+            is_down,
+            is_first,
+            is_common: self.admission.do_many_fail(),
+            is_exhausted,
+            error,
+        };
+        let was_open = self.update_circuits(running.id, tenant, failure, now, effects);
+        if was_open && self.give_up(running, error, now, effects) {
+            return Blame::GivenUp;
+        }
+        if is_down || self.dependency.is_down(None) {
+            self.note_wait(running.id, now, now, effects);
+        }
+        // The breaker that is open now paces the retry.
+        if is_down || failure.is_common && self.dependency.is_down(None) {
+            return Blame::Outage;
+        }
+        if attempt > 1 || repeat.is_some() {
             // The executor may hold too few groups to open the breaker, or to succeed.
             self.read_for_probes(effects);
         }
-        blame
+        repeat.map_or(Blame::Record, Blame::Undecided)
     }
 
     /// The latest failure, if the whole consumer waits for an outage.
-    pub(super) fn outage(&self, now: Instant) -> Option<&str> {
-        let is_evident = self.evidence.as_ref().is_some_and(|it| it.is_outage(now));
+    pub(super) fn outage(&self) -> Option<&str> {
         let known = self.presence.outage.as_deref().or_else(|| self.admission.circuit_error());
-        known.or_else(|| is_evident.then_some(&self.last_error))
+        known.or_else(|| self.dependency.outage())
     }
 
-    /// `has_progressed`: earlier records of the turn have succeeded.
-    fn examine(&mut self, failed: Failed<'_>, has_progressed: bool, now: Instant) -> Finding {
-        let Some(evidence) = &mut self.evidence else { return Finding::Ordinary };
-        if has_progressed {
-            evidence.succeeded(failed.stamp, || failed.group, failed.tenant);
-        }
-        // A requested delay says when this record can run, which tells nothing about the others.
-        if failed.failure.delay().is_some() && !failed.failure.is_unavailable() {
-            return Finding::Ordinary;
-        }
-        evidence.failed(failed, now)
-    }
-
-    /// Counts the failure in the breakers of its tenant and of the consumer.
-    fn ask_breakers(
+    /// Tells the breakers of the consumer and of the tenant. Returns true if one was open already.
+    fn update_circuits(
         &mut self,
-        (running, offset): (&Running, Offset),
-        (Failed { group, tenant, failure, is_last, .. }, finding): (Failed<'_>, Finding),
-        error: &str,
+        turn: TurnId,
+        tenant: Option<&GroupKey>,
+        failure: CircuitFailure<'_>,
         now: Instant,
         effects: &mut Effects,
-    ) -> Blame {
-        let is_new = self.admission.is_evidence(running, offset, failure);
-        let is_unreachable = is_new
-            && failure.symptoms().is_unanswered
-            && self.evidence.as_ref().is_some_and(|it| it.is_unreachable(tenant));
-        let is_unavailable = failure.is_unavailable() || is_unreachable;
-        let for_tenant = CircuitFailure {
-            evidence: is_new.then_some(group),
-            is_unavailable,
-            is_common: self.admission.do_many_fail(),
-            is_last,
-            is_in_doubt: finding == Finding::InDoubt,
-            error,
-        };
-        let of_tenant = match self
+    ) -> bool {
+        let opened = |tenant| Warning::CircuitOpened { error: failure.error.to_owned(), tenant };
+        let own = self
             .executor
             .extended_mut()
-            .and_then(|it| it.tenant_turn_failed(running.id, for_tenant, now))
-        {
-            Some(TenantFailure { is_open: true, was_open: true }) => Blame::Outage,
-            Some(TenantFailure { is_open: true, was_open: false }) => Blame::NewOutage,
-            _ => Blame::Record,
-        };
-        let of_consumer = match of_tenant {
-            Blame::Outage => Blame::Record,
-            _ => self.admission.turn_failed(
-                (running, tenant),
-                offset,
-                (failure, is_unavailable),
-                now,
-            ),
-        };
-        self.admission.set_circuit_error(error);
-        let mut report = |tenant| {
-            effects.warnings.push(Warning::CircuitOpened { error: error.to_owned(), tenant });
-        };
-        if of_consumer == Blame::NewOutage {
-            report(None);
-            self.update_outage(now);
+            .and_then(|it| it.tenant_turn_failed(turn, failure, now))
+            .unwrap_or_default();
+        let was_open = self.admission.is_circuit_open();
+        self.admission.turn_failed(
+            CircuitFailure { is_first: failure.is_first && !own.was_open, ..failure },
+            tenant,
+            now,
+        );
+        match (was_open, self.admission.is_circuit_open()) {
+            (false, true) => {
+                effects.warnings.push(opened(None));
+                self.update_outage(now);
+            }
+            (true, false) => self.circuit_closed(now, effects),
+            _ => {}
         }
-        if of_tenant == Blame::NewOutage {
-            report(tenant.cloned());
+        match (own.was_open, own.is_open) {
+            (false, true) => effects.warnings.push(opened(tenant.cloned())),
+            (true, false) => effects.circuits_closed.push(tenant.cloned()),
+            _ => {}
         }
-        if [of_consumer, of_tenant].contains(&Blame::Outage)
-            && self.give_up(running, error, now, effects)
-        {
-            return Blame::GivenUp;
-        }
-        if of_tenant == Blame::Record { of_consumer } else { of_tenant }
+        was_open || own.was_open
     }
 }

@@ -6,6 +6,7 @@
 use std::time::Instant;
 
 use super::State;
+use super::results::hash_of;
 use crate::consumer::attempt::Ended;
 use crate::consumer::state::admission::PauseTarget;
 use crate::consumer::state::effects::Effects;
@@ -31,6 +32,7 @@ impl State {
                 self.cancel_guarded_turns(partition, now);
             }
         } else {
+            self.dependency.resumed(now);
             match target {
                 PauseTarget::Consumer => {
                     self.end_wait(Wait::Paused, |_| true, now);
@@ -83,8 +85,11 @@ impl State {
             turn = turn.without_payloads();
         }
         self.waits.keep(&turn, wait);
-        let is_postponed = self.retries.is_postponed(&turn.scope());
-        self.admission.defer(turn, wait, is_postponed);
+        let has_run = turn.attempt() > 1
+            || turn.is_redriven()
+            || self.retries.is_postponed(&turn.scope())
+            || self.dependency.has_failed(hash_of(&turn));
+        self.admission.defer(turn, wait, has_run);
         None
     }
 
@@ -124,22 +129,23 @@ impl State {
         // Other workers may use the permits that the success grants.
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
         let tenants_wait = || self.executor.extended().is_some_and(|it| it.is_any_tenant_down());
-        if self.admission.turn_ended(ended.id, succeeded, tenants_wait, now) {
+        let is_down = || self.dependency.is_down(None);
+        if self.admission.turn_ended(ended.id, succeeded, is_down, tenants_wait, now) {
             self.circuit_closed(now, effects);
         }
     }
 
     /// Closes the consumer's breaker without a success, because what opened it is gone.
     pub(super) fn close_circuit(&mut self, now: Instant, effects: &mut Effects) {
+        self.dependency.end_outage(None, now);
         if self.admission.close_circuit() {
             self.circuit_closed(now, effects);
         }
     }
 
-    fn circuit_closed(&mut self, now: Instant, effects: &mut Effects) {
+    pub(super) fn circuit_closed(&mut self, now: Instant, effects: &mut Effects) {
         self.update_outage(now);
         effects.circuits_closed.push(None);
-        self.end_wait(Wait::Circuit, |_| true, now);
         self.return_deferred(now, effects);
     }
 }

@@ -50,8 +50,8 @@ use super::controls::Controls;
 use super::crash_guard::{CrashGuard, DroppedClaims};
 use super::dead_letter::DeadLetterState;
 use super::delay::Delay;
+use super::dependency::Dependency;
 use super::effects::Effects;
-use super::evidence::Evidence;
 use super::executor::Executor;
 use super::failed_groups::FailedGroups;
 use super::hidden::Hidden;
@@ -59,7 +59,6 @@ use super::leases::Leases;
 use super::lifecycle::Lifecycle;
 use super::no_success::NoSuccess;
 use super::outputs::Outputs;
-use super::overload::Overload;
 use super::presence::Presence;
 use super::reloads::Reloads;
 use super::retries::Retries;
@@ -87,10 +86,7 @@ pub(crate) struct State {
     executor: Executor,
     assignment: Assignment<ClaimFuture>,
     admission: Admission,
-    evidence: Option<Evidence>,
-    /// The latest failure that it has seen.
-    last_error: String,
-    overload: Overload,
+    dependency: Dependency,
     no_success: NoSuccess,
     presence: Presence,
     controls: Controls,
@@ -174,9 +170,7 @@ impl State {
             executor,
             assignment: Assignment::new(),
             admission: Admission::new(options),
-            evidence: Evidence::new(options),
-            last_error: String::new(),
-            overload: Overload::default(),
+            dependency: Dependency::new(options),
             no_success: NoSuccess::default(),
             presence: Presence::default(),
             controls: Controls::new(options.tenant_overrides.clone()),

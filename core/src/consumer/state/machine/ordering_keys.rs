@@ -20,10 +20,12 @@ impl State {
         effects: &mut Effects,
     ) -> bool {
         if self.config.options.extractor.is_none() {
+            self.note_running(&turn, now, effects);
             started.push(turn);
             return true;
         }
         if let Some(turn) = self.fail_unkeyed(turn, now, effects) {
+            self.note_running(&turn, now, effects);
             started.push(turn);
         }
         self.lifecycle.is_running()

@@ -80,7 +80,6 @@ impl State {
         let turn = self.hide_records(turn).into_head();
         let running = Running { attempt: turn.attempt() - 1, ..Running::of(&turn) };
         self.retries.forget((running.claim, running.offset));
-        self.admission.forget((running.claim, running.offset));
         let why = format!("the outage has outlasted `give_up_after`; the last probe had a {error}");
         let ended = running.given_up(&self.config, (Failure::transient(why), TurnEnd::Transient));
         observe(&self.config, running.claim, |events| {

@@ -297,10 +297,7 @@ impl State {
         }
         self.claimed.release(partition);
         self.retries.release(claim);
-        self.admission.release(claim);
-        if let Some(evidence) = &mut self.evidence {
-            evidence.release(claim.partition);
-        }
+        self.dependency.release(claim.partition);
         self.commits.release(claim);
         if let Some(outputs) = &mut self.outputs {
             outputs.release(partition);

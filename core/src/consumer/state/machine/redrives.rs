@@ -9,6 +9,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob, ScanStep};
 use crate::consumer::state::effects::Effects;
+use crate::consumer::state::running::group_hash;
 use crate::dead_letter::Letter;
 use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
@@ -88,6 +89,7 @@ impl State {
         self.end_reservations(&end.regrouped, effects);
         if let Some((claim, offset, group)) = end.dropped {
             self.retries.forget((claim, offset));
+            self.dependency.forget(group_hash(claim.partition, group.as_ref(), offset));
             observe(&self.config, claim, |it| it.skipped(offset, group.as_ref(), "discarded"));
         }
         if let Some((kind, exhausted)) = end.stays.zip(ended.exhausted) {

@@ -6,17 +6,16 @@ use super::State;
 use crate::consumer::attempt::Ended;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::overload::TimedOut;
-use crate::consumer::state::running::{Stamp, group_hash};
+use crate::consumer::state::running::group_hash;
 use crate::executor::{ExtendedExecutor, Rest, Turn, TurnId};
 use crate::observe::TurnEnd;
 use crate::runtime::later;
 use crate::types::GroupKey;
 
 impl State {
-    /// The concurrency, or less after timeouts.
+    /// The concurrency, or less after pushback.
     pub(super) fn turns_max(&self) -> usize {
-        self.admission.concurrency().min(self.overload.turns_max())
+        self.admission.concurrency().min(self.dependency.places(None).unwrap_or(usize::MAX))
     }
 
     pub(super) fn tenant_of_turn(&self, turn: TurnId) -> Option<GroupKey> {
@@ -30,14 +29,12 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        if !self.overload.is_limited() {
-            return Some(turn);
-        }
-        let tenant =
-            self.config.options.tenant.as_ref().and_then(|it| it.tenant_of(turn.group()).ok());
-        let Some(delay) =
-            self.overload.delay(hash_of(&turn), tenant.as_ref(), turn.attempt() > 1, now)
-        else {
+        let concurrency = |tenant: Option<&GroupKey>| {
+            let own = tenant.and_then(|name| self.tenant_status(name, now)?.limits.concurrency);
+            own.unwrap_or_else(|| self.admission.concurrency())
+        };
+        let group = self.dependency.has_failures().then(|| hash_of(&turn));
+        let Some(delay) = group.and_then(|it| self.dependency.delay(it, concurrency, now)) else {
             return Some(turn);
         };
         self.put_off(&turn, later(now, delay), now, effects);
@@ -47,59 +44,63 @@ impl State {
     /// The turn goes to a handler.
     #[inline]
     pub(super) fn note_running(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
-        let is_first = turn.attempt() == 1 && !turn.is_redriven();
-        let mut stamp = Stamp { is_first, successes: self.summary.turns_done, ..Stamp::default() };
-        if let Some(evidence) = &mut self.evidence {
-            evidence.started(&mut stamp, || hash_of(turn));
+        let (mut is_first, mut stamp) =
+            (turn.attempt() == 1 && !turn.is_redriven(), Default::default());
+        if self.dependency.has_breaker() {
+            let (group, tenant) = (
+                self.dependency.has_failures().then(|| hash_of(turn)),
+                self.tenant_of_turn(turn.id()),
+            );
+            is_first &= !group.is_some_and(|it| self.dependency.has_failed(it));
+            stamp = self.dependency.started(group, tenant.as_ref(), now);
+            self.update_caps(tenant, now);
         }
-        if self.overload.is_limited() {
-            let tenant = self.tenant_of_turn(turn.id());
-            self.overload.started(turn.id(), hash_of(turn), tenant.as_ref());
-        }
-        effects.wake_driver |= self.running.started(turn, stamp, now);
+        effects.wake_driver |= self.running.started(turn, is_first, stamp, now);
     }
 
     /// Call this before the executor learns of the end.
     #[inline]
     pub(super) fn note_result(&mut self, ended: &Ended, now: Instant, effects: &mut Effects) {
-        if let (Some(evidence), Some(record)) = (&mut self.evidence, &ended.exhausted) {
-            evidence.forget(group_hash(
-                record.claim.partition,
-                record.group.as_ref(),
-                record.offset,
-            ));
+        if let Some(record) = ended.exhausted.as_ref().filter(|_| self.dependency.has_failures()) {
+            let group = group_hash(record.claim.partition, record.group.as_ref(), record.offset);
+            // If the only failing record is rejected, it was the cause of any outage.
+            if self.dependency.forget(group) && ended.end == TurnEnd::Permanent {
+                self.dependency.end_outage(self.tenant_of_turn(ended.id).as_ref(), now);
+                if !self.dependency.has_failures() {
+                    self.close_circuit(now, effects);
+                }
+            }
         }
-        let Some(turn) = self.running.ended(ended.id) else { return };
-        self.overload.ended(ended.id);
-        effects.wake_workers |= self.overload.is_limited();
+        let Some(mut turn) = self.running.ended(ended.id) else { return };
         let tenant = self.executor.extended().and_then(|it| it.tenant_of_turn(ended.id));
         if ended.verdict.terminal > 0 {
             self.no_success.succeeded(tenant);
         }
-        if ended.end != TurnEnd::Done {
-            let is_attempt = ended.exhausted.is_some()
-                || matches!(ended.verdict.rest, Rest::Again { counted: true, .. });
-            if turn.stamp.is_first && is_attempt {
-                self.no_success.first_attempt_failed(now);
+        let is_attempt = || {
+            ended.exhausted.is_some()
+                || matches!(ended.verdict.rest, Rest::Again { counted: true, .. })
+        };
+        if ended.end != TurnEnd::Done && turn.is_first && is_attempt() {
+            self.no_success.first_attempt_failed(now);
+        }
+        if self.dependency.has_breaker() {
+            effects.wake_workers |= self.dependency.places(None).is_some();
+            let group = self.dependency.has_failures().then(|| turn.group_hash());
+            let mut call = turn.call(tenant);
+            if ended.end == TurnEnd::Done {
+                self.dependency.succeeded(&mut call, group, self.admission.concurrency(), now);
             }
-        } else if let Some(evidence) = &mut self.evidence {
-            let group = || turn.group_hash();
-            evidence.succeeded(turn.stamp, group, tenant);
-            self.overload.succeeded((group, tenant), turn.since, self.admission.concurrency(), now);
+            self.dependency.ended(&mut call, now);
+            self.update_caps(tenant.cloned(), now);
         }
     }
 
-    pub(super) fn note_timeout(&mut self, id: TurnId, now: Instant, effects: &mut Effects) {
-        let (Some(turn), tenant) = (self.running.get(id), self.tenant_of_turn(id)) else { return };
-        let timed_out = TimedOut {
-            group: turn.group_hash(),
-            tenant: tenant.as_ref(),
-            since: turn.since,
-            successes: self.summary.turns_done - turn.stamp.successes,
-            is_alone: self.running.len() == 1,
-        };
-        if let Some(turns) = self.overload.timed_out(timed_out, self.admission.concurrency(), now) {
-            effects.warnings.push(Warning::Overloaded { turns });
+    /// Tells the executor the limit of this tenant, and of those that are forgotten now.
+    pub(super) fn update_caps(&mut self, tenant: Option<GroupKey>, now: Instant) {
+        for name in self.dependency.prune(now).into_iter().chain(tenant) {
+            if let Some(executor) = self.executor.extended_mut() {
+                executor.cap_tenant(&name, self.dependency.places(Some(&name)));
+            }
         }
     }
 
@@ -118,6 +119,6 @@ impl State {
     }
 }
 
-fn hash_of(turn: &Turn) -> u64 {
+pub(super) fn hash_of(turn: &Turn) -> u64 {
     group_hash(turn.partition(), turn.group(), turn.offset())
 }

@@ -83,7 +83,6 @@ impl State {
                 observe(&self.config, claim, |events| {
                     events.skipped(old.offset, old.key(), "outdated");
                 });
-                self.admission.replace((claim, old.offset), new);
                 if self.retries.is_any_failing() {
                     self.retries.replace((claim, old.offset), new);
                 }

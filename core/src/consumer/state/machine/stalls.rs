@@ -24,18 +24,11 @@ impl State {
     pub(super) fn stall_cause(&self, now: Instant) -> Option<String> {
         let is_long_ago = |at| later(at, STALLED_AFTER) <= now;
         let is_quiet = self.running.last_start().is_none_or(is_long_ago);
-        let (running, turns_max) = (self.running.len(), self.turns_max());
-        // A tenant leaves a sixteenth of the concurrency to the others.
-        let reserve = if self.config.options.tenant.is_some() { turns_max.div_ceil(16) } else { 0 };
-        if running >= (turns_max - reserve).max(1)
-            && self.running.last_start().is_some_and(|at| later(at, HUNG_AFTER) <= now)
-        {
-            return Some(format!(
-                "the concurrency is used up by turns that have run for over {HUNG_AFTER:?} ({running}); if they hang, set a timeout"
-            ));
+        if let Some(cause) = self.describe_hang(HUNG_AFTER, now) {
+            return Some(cause);
         }
         // Retries and probes start turns without making room. But while ready turns start, a limit sets the pace.
-        if self.open_turns() >= turns_max
+        if self.open_turns() >= self.turns_max()
             || self.admission.postponed_until().is_some_and(|until| now < until)
             || !is_quiet && self.has_startable_turns()
         {
@@ -47,6 +40,16 @@ impl State {
         let is_still = |it: &PartitionId| self.assignment.admitted_at(*it).is_some_and(is_long_ago);
         let partitions = self.assignment.partitions().into_iter();
         partitions.filter(is_still).find_map(|partition| self.describe_stall(partition, now))
+    }
+
+    /// Says so if turns that have run for `time` take every place.
+    pub(super) fn describe_hang(&self, time: Duration, now: Instant) -> Option<String> {
+        let (running, turns_max) = (self.running.len(), self.turns_max());
+        // A tenant leaves a sixteenth of the concurrency to the others.
+        let reserve = if self.config.options.tenant.is_some() { turns_max.div_ceil(16) } else { 0 };
+        (running >= (turns_max - reserve).max(1) && later(self.running.last_start()?, time) <= now).then(|| format!(
+            "the concurrency is used up by turns that have run for over {time:?} ({running}); if they hang, set a timeout"
+        ))
     }
 
     fn describe_gate(&self) -> &'static str {

@@ -11,6 +11,7 @@ use crate::consumer::report::{
 use crate::consumer::state::crash_guard::CrashGuard;
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
+use crate::consumer::state::running::SLOW_AFTER;
 use crate::consumer::state::waits::Wait;
 use crate::executor::{ClaimOverview, Explain, ExtendedExecutor, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
@@ -39,7 +40,7 @@ impl State {
         let blocked = owned.filter(|partition| self.is_blocked(*partition, now)).count();
         let redrives = self.dead_letters.blocked_redrives();
         let searched = self.crash_guard.as_ref().map_or(0, CrashGuard::searched_partitions);
-        let is_outage = self.outage(now).is_some();
+        let is_outage = self.outage().is_some();
         let failing = self.no_success.failing_records(now).unwrap_or(0);
         let problems = [
             (
@@ -135,7 +136,12 @@ impl State {
             exactly_once,
             health,
             delay: self.config.options.delay,
-            circuit_error: self.outage(now.0).map(str::to_owned),
+            circuit_error: self.outage().map(str::to_owned),
+            slowdowns: self
+                .describe_hang(SLOW_AFTER, now.0)
+                .into_iter()
+                .chain(self.dependency.slowdowns(TOP_GROUPS, now.0))
+                .collect(),
             counters: self.summary(),
             usage,
             groups,
@@ -238,6 +244,8 @@ impl State {
             status.last_error =
                 error.or_else(|| self.retries.postponed_for(scope)).map(str::to_owned);
             (status.attempts, status.records) = (explain.attempts, explain.records as u64);
+            let slowdown = |tenant| self.dependency.slowdown(tenant, now);
+            status.slowdown = slowdown(status.tenant.as_ref()).or_else(|| slowdown(None));
             status.isolated = explain.cursor.is_some();
         }
         let Some(letters) = self.dead_letters.letters_of(scope) else { return status };

@@ -29,6 +29,8 @@ impl State {
             for partition in self.assignment.partitions() {
                 self.cancel_guarded_turns(partition, now);
             }
+        } else if changed {
+            self.dependency.resumed(now);
         }
         effects.wake_workers |= changed;
         changed

@@ -3,14 +3,16 @@
 use std::time::{Duration, Instant};
 
 use super::State;
+use super::results::hash_of;
 use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running};
 use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
+use crate::consumer::state::dependency::Stopped;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::retries::Retries;
 use crate::executor::{Completed, ExtendedExecutor, Next, Scope, Turn, TurnId, Verdict};
 use crate::observe::TurnEnd;
-use crate::types::{GroupKey, Offset};
+use crate::types::{Claim, GroupKey, Offset};
 
 impl State {
     /// Takes turns until `started` has `room` of them. Returns true if no more can start now.
@@ -35,7 +37,6 @@ impl State {
             }
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
-                self.note_running(turn, now, effects);
                 #[cfg(feature = "metrics")]
                 if let Some(timings) = self.timings() {
                     timings.turn_started(turn, now);
@@ -66,10 +67,9 @@ impl State {
         let has_tenants = self.config.options.tenant.is_some();
         if has_tenants && let Some(executor) = self.executor.extended_mut() {
             executor.set_concurrency(self.admission.concurrency());
-            executor.cap_tenant(self.overload.tenant_cap());
         }
         while started.len() < room {
-            if self.running.len() + started.len() >= self.overload.turns_max() {
+            if self.dependency.places(None).is_some_and(|places| self.running.len() >= places) {
                 return true;
             }
             match self.crash_guard_step(now, effects) {
@@ -97,6 +97,7 @@ impl State {
                 // Each step of `check_turn` moves the turn, which costs more than its check.
                 Next::Run(turn) if self.starts_unchecked(&turn) => {
                     self.note_start(&turn, now);
+                    self.note_running(&turn, now, effects);
                     started.push(turn);
                 }
                 Next::Run(turn) => {
@@ -119,6 +120,7 @@ impl State {
                     self.retries.turn_taken(&turn);
                     self.failed_groups.turn_taken(&turn);
                     self.waits.turn_taken(&turn);
+                    self.dependency.forget(hash_of(&turn));
                     self.no_success.diverted(now);
                     self.divert(turn, now, effects);
                 }
@@ -146,7 +148,7 @@ impl State {
         !turn.is_redriven()
             && self.barriers.is_empty()
             && !self.admission.may_defer()
-            && !self.overload.is_limited()
+            && !self.dependency.has_failures()
             && self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle())
             && !self.config.checks_turns
     }
@@ -303,28 +305,41 @@ impl State {
     ) -> Option<NextRetry> {
         if !self.assignment.owns(attempt.record.0) {
             // An entry for a released claim would never be removed.
-            return Retries::default().failed(attempt, limit, now);
+            return Retries::default().failed(attempt, limit, Default::default(), now);
         }
-        if let Some(at) =
-            self.executor.extended().and_then(|executor| executor.tenant_resumed_at(turn))
-        {
-            self.retries.restart_one(attempt.record, at);
-        }
-        self.retries.failed(attempt, limit, now)
+        let standstill = self.update_retry_clock(turn, attempt.record, now);
+        self.retries.failed(attempt, limit, standstill, now)
     }
 
-    /// The handler has postponed the record at `offset`.
+    /// Takes outages, waits and its tenant's pause out of the time that a record has been failing.
+    pub(super) fn update_retry_clock(
+        &mut self,
+        turn: TurnId,
+        record: (Claim, Offset),
+        now: Instant,
+    ) -> Stopped {
+        let standstill = self.dependency.standstill(self.tenant_of_turn(turn).as_ref(), now);
+        self.retries.stood_still(record, standstill, now);
+        if let Some(at) = self.executor.extended().and_then(|it| it.tenant_resumed_at(turn)) {
+            self.retries.restart_one(record, at);
+        }
+        standstill
+    }
+
+    /// The handler has postponed the record at `offset`. Its retry time limit `restarts_at` that time.
     pub(crate) fn postponed(
         &mut self,
         running: &Running,
         offset: Offset,
-        until: Instant,
+        restarts_at: Option<Instant>,
         reason: Option<String>,
     ) {
         if self.assignment.owns(running.claim) {
             let key = running.group.as_ref().map(GroupKey::detached);
             let scope = Scope { partition: running.claim.partition, key };
-            self.retries.restart_one((running.claim, offset), until);
+            if let Some(at) = restarts_at {
+                self.retries.restart_one((running.claim, offset), at);
+            }
             self.failed_groups.remove_waiting(&scope);
             self.retries.postpone(scope, reason);
             if let Some(executor) = self.executor.extended_mut() {
@@ -336,14 +351,15 @@ impl State {
     /// The handler has postponed the turn's tenant, or without tenants the consumer. Returns true if workers must check
     /// the turns that they have taken.
     pub(crate) fn postpone_tenant(&mut self, turn: TurnId, until: Instant, now: Instant) -> bool {
-        let has_tenants = self.config.options.tenant.is_some();
+        let (has_tenants, tenant) =
+            (self.config.options.tenant.is_some(), self.tenant_of_turn(turn));
+        if let Some(turn) = self.running.get_mut(turn) {
+            self.dependency.refused(&mut turn.call(tenant.as_ref()), until, now);
+            self.update_caps(tenant, now);
+        }
         let is_new = match self.executor.extended_mut() {
             Some(executor) if has_tenants => executor.postpone_tenant(turn, until, now),
-            _ => {
-                let is_new = self.admission.postpone(until);
-                self.retries.restart(|_| true, self.admission.postponed_until().unwrap_or(until));
-                is_new
-            }
+            _ => self.admission.postpone(until),
         };
         if is_new {
             // Turns that wait for their crash marks have passed the gate already.

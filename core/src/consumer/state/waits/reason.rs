@@ -100,7 +100,8 @@ impl Wait {
             Self::GroupPaused | Self::Circuit | Self::Tenant => Rules {
                 may_isolate: true,
                 may_park: false,
-                means: KeptTurn { stops_retry_clock: true },
+                // In an outage, the time stands still instead.
+                means: KeptTurn { stops_retry_clock: matches!(self, Self::GroupPaused) },
             },
             Self::CrashMark | Self::Suspect => Rules {
                 may_isolate: true,

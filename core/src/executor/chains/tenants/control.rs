@@ -21,12 +21,18 @@ impl Chains {
         }
     }
 
-    /// Limits the running turns of one tenant, in place of the previous one.
-    pub(crate) fn cap_tenant(&mut self, cap: Option<(GroupKey, usize)>) {
-        let Some(tenants) = self.tenants.as_mut().filter(|it| it.cap != cap) else { return };
-        let before = std::mem::replace(&mut tenants.cap, cap.clone());
-        for (name, _) in before.iter().chain(&cap) {
-            tenants.reconfigure(Some(name));
+    /// Sets or removes a second limit on the running turns of a tenant.
+    pub(crate) fn cap_tenant(&mut self, name: &GroupKey, turns: Option<usize>) {
+        let Some(tenants) = self.tenants.as_mut().filter(|it| it.caps.get(name) != turns.as_ref())
+        else {
+            return;
+        };
+        match turns {
+            Some(turns) => tenants.caps.insert(name.clone(), turns),
+            None => tenants.caps.remove(name),
+        };
+        if let Some(&id) = tenants.ids.get(name) {
+            tenants.update(id);
         }
     }
 
@@ -163,15 +169,13 @@ impl Chains {
         tenants.estimate = average(tenants.estimate, now - since);
         // Not the tenant's own limit: under a low one, its failing groups would reopen the breaker after a few turns.
         let enough = if tenant.has_work() { tenants.concurrency } else { 0 };
-        let closed = (succeeded && tenant.circuit.succeeded(enough, now)).then(|| {
-            tenant.resumed_at = tenant.resumed_at.max(Some(now));
-            tenant.name.clone()
-        });
+        let closed =
+            (succeeded && tenant.circuit.succeeded(Some(enough), now)).then(|| tenant.name.clone());
         tenants.requeue(id);
         closed
     }
 
-    /// When the last pause or outage of a running turn's tenant ended.
+    /// When the last pause of a running turn's tenant ended.
     pub(crate) fn tenant_resumed_at(&self, turn: TurnId) -> Option<Instant> {
         let tenants = self.tenants.as_ref()?;
         self.time.instant(tenants.all[tenants.running.get(&turn)?.0 as usize].resumed_at?)
@@ -188,7 +192,8 @@ impl Chains {
     pub(crate) fn keep_redrive(&mut self, turn: &Turn, now: Instant) -> bool {
         let Some(tenants) = self.tenants_at(now) else { return false };
         let id = tenants.find_or_add(turn.group());
-        let waits = tenants.not_before(&tenants.all[id as usize]) > tenants.now;
+        let tenant = &tenants.all[id as usize];
+        let waits = tenants.not_before(tenant) > tenants.now || tenant.probes_chain();
         if waits {
             tenants.all[id as usize].redrives.push_back(turn.clone());
             tenants.redriving.insert(id);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::ANSWER_WITHIN;
 use crate::executor::chains::Chains;
-use crate::executor::{CircuitFailure, Fate, TenantFailure, Turn, TurnId};
+use crate::executor::{CircuitFailure, CircuitRules, Fate, TenantFailure, Turn, TurnId, stagger};
 use crate::types::{Claim, GroupKey, Offset};
 
 impl Chains {
@@ -24,7 +24,12 @@ impl Chains {
         }
         let tenant = &mut tenants.all[id as usize];
         let was_open = tenant.circuit.is_open();
-        tenant.circuit.failed(failure, rules, tenants.now);
+        tenant.circuit.failed(
+            failure,
+            tenant.ready.has_untried(),
+            CircuitRules { tenant: id, ..rules },
+            tenants.now,
+        );
         let result = TenantFailure { was_open, is_open: tenant.circuit.is_open() };
         tenants.update(id);
         Some(result)
@@ -47,11 +52,11 @@ impl Chains {
         let until = self.time.nanos(until);
         let Some(tenants) = self.tenants_at(now) else { return false };
         let Some(&(id, _)) = tenants.running.get(&turn) else { return false };
+        let spread = tenants.options.breaker.map_or(0, |rules| stagger(rules.probe_every, id));
         let is_new = !tenants.is_postponed(id);
         let tenant = &mut tenants.all[id as usize];
-        tenant.postponed_until = tenant.postponed_until.max(until);
+        tenant.postponed_until = tenant.postponed_until.max(until.saturating_add(spread));
         tenant.doubted_until = tenant.postponed_until.saturating_add(ANSWER_WITHIN);
-        tenant.resumed_at = tenant.resumed_at.max(Some(until));
         tenants.update(id);
         is_new
     }

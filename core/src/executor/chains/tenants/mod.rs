@@ -35,8 +35,8 @@ pub(super) struct Tenants {
     options: TenantOptions,
     paused: HashSet<GroupKey>,
     concurrency: usize,
-    /// A tenant whose turns time out, and how many it may run.
-    cap: Option<(GroupKey, usize)>,
+    /// The tenants whose dependency has pushed back, and how many turns each may run.
+    caps: HashMap<GroupKey, usize>,
     allotment: Allotment,
     /// The tenants that have chains or turns, or whose rate or circuit breaker still applies.
     ids: HashMap<GroupKey, u32>,
@@ -83,7 +83,7 @@ struct Tenant {
     postponed_until: Nanos,
     /// Until then it is likely to be postponed again. A success ends that.
     doubted_until: Nanos,
-    /// When its last pause, postponement or outage ended.
+    /// When its last pause ended.
     resumed_at: Option<Nanos>,
     chains: usize,
     /// The hashes of its groups that have failed and then lost their chain to a rewind. Empty unless its circuit
@@ -109,7 +109,7 @@ impl Tenants {
             options,
             paused: HashSet::new(),
             concurrency: usize::MAX,
-            cap: None,
+            caps: HashMap::new(),
             allotment: Allotment::default(),
             ids: HashMap::new(),
             all: Vec::new(),
@@ -407,10 +407,7 @@ impl Tenants {
     /// When the tenant may start a turn; `Nanos::MAX` if that depends on more than time.
     fn not_before(&self, tenant: &Tenant) -> Nanos {
         let Tenant { is_paused, share, circuit, ready, postponed_until, .. } = tenant;
-        let is_capped = self
-            .cap
-            .as_ref()
-            .is_some_and(|(name, turns)| share.running() >= *turns && *name == tenant.name);
+        let is_capped = self.caps.get(&tenant.name).is_some_and(|turns| share.running() >= *turns);
         if *is_paused
             || is_capped
             || tenant.awaited.is_some()
@@ -452,7 +449,7 @@ impl Tenants {
             let (rank, arrival) = *tenant.place.insert((rank, self.arrivals));
             self.queue.insert((rank, arrival, id));
         }
-        if may_start && !tenant.redrives.is_empty() {
+        if may_start && !tenant.redrives.is_empty() && !tenant.probes_chain() {
             self.redrives_due.insert(id);
         } else {
             self.redrives_due.remove(&id);
@@ -489,6 +486,13 @@ impl Tenant {
         self.circuit.awaits_probe()
             && self.loaded.is_none()
             && !(self.circuit.is_weak() && self.ready.has_untried())
+    }
+
+    /// Whether its next turn is a probe that no redrive may take. A redriven record has failed before, so it comes
+    /// after the untried groups, and alternates with the failed ones.
+    fn probes_chain(&self) -> bool {
+        self.circuit.is_open()
+            && (self.ready.has_untried() || !self.ready.is_empty() && self.circuit.probes_oldest())
     }
 
     fn has_work(&self) -> bool {

@@ -87,6 +87,7 @@ fn summary(view: &Value) -> String {
         if is_exact { "" } else { "at least " },
         groups.join(", ")
     )];
+    lines.extend(items(&view["slowdowns"]).iter().map(|it| format!("slowed: {}", text(it))));
     if let Some(turns) = view["usage"]["turns_max"].as_u64() {
         lines.push(format!("concurrency: {turns}"));
     }

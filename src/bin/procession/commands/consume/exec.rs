@@ -2,7 +2,7 @@
 
 use std::process::{Command, ExitStatus};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -21,6 +21,8 @@ use crate::stop;
 const PERMANENT: i32 = 65;
 /// `EX_UNAVAILABLE`.
 const UNAVAILABLE: i32 = 69;
+const NO_BREAKER: &str = "the command has reported an outage with exit code 69, which spends an attempt; \
+    pass --circuit-breaker to make records wait until the outage ends";
 
 /// The script, and the processes that are running it.
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(super) struct Commands {
     timeout: Option<Duration>,
     processes: Arc<Processes>,
     running: Mutex<Running>,
+    breaker_hint: Once,
 }
 
 #[derive(Debug, Default)]
@@ -49,11 +52,17 @@ impl Commands {
     pub(super) fn new(script: &str, timeout: Option<Duration>) -> Result<Self, CliError> {
         let processes =
             Processes::new().map_err(|e| format!("cannot run `{script}`: cannot start sh: {e}"))?;
-        Ok(Self { script: script.to_owned(), timeout, processes, running: Mutex::default() })
+        Ok(Self {
+            script: script.to_owned(),
+            timeout,
+            processes,
+            running: Mutex::default(),
+            breaker_hint: Once::new(),
+        })
     }
 
     /// Blocks until the command has exited.
-    pub(super) fn run(&self, turn: &Turn) -> Verdict {
+    pub(super) fn run(&self, turn: &Turn, has_breaker: bool) -> Verdict {
         let halt = |cause: String| {
             let script = &self.script;
             Verdict::Halt(Halt::Error(format!(
@@ -82,7 +91,12 @@ impl Commands {
             // The command shares this output, so its failure says nothing about the record.
             _ if stop::is_stdout_closed() => Verdict::Halt(Halt::PipeClosed),
             Some(PERMANENT) => Verdict::Failed(Failure::permanent(cause())),
-            Some(UNAVAILABLE) => Verdict::Failed(Failure::unavailable(cause())),
+            Some(UNAVAILABLE) => {
+                if !has_breaker {
+                    self.breaker_hint.call_once(|| note(NO_BREAKER));
+                }
+                Verdict::Failed(Failure::unavailable(cause()))
+            }
             Some(126) => halt("a program is not executable (exit code 126)".to_owned()),
             Some(127) => halt("a program was not found (exit code 127)".to_owned()),
             _ => Verdict::Failed(Failure::transient(cause())),

@@ -129,8 +129,11 @@ async fn consume(
             stop::on_stdout_closed(shut_down)?;
             let (running, printer) =
                 (commands.clone(), Printer::new(out, sources::are_several(args)));
+            let has_breaker = consumer.handle().extension().has_circuit_breaker();
             let handler = move |turn: &Turn| {
-                running.as_ref().map_or_else(|| print(turn, &printer), |all| all.run(turn))
+                running
+                    .as_ref()
+                    .map_or_else(|| print(turn, &printer), |all| all.run(turn, has_breaker))
             };
             run_blocking(consumer, concurrency, handler, Arc::clone(&halt)).await
         }

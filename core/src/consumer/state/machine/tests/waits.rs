@@ -212,14 +212,8 @@ fn circuit_open(now: Instant) -> State {
     let options =
         Options { circuit_breaker: Some(CircuitBreaker::default()), ..Options::default() };
     let mut state = state_at(options, Progress::default(), None, now);
-    let other = Running::of(&crate::consumer::state::fixtures::turn(9, "c"));
-    state.blame(
-        &other,
-        other.offset,
-        (&Failure::unavailable("down"), "down"),
-        now,
-        &mut Effects::default(),
-    );
+    let failure = crate::executor::CircuitFailure { is_down: true, ..Default::default() };
+    state.admission.turn_failed(failure, None, now);
     state
 }
 

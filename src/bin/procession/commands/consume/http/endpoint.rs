@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::batch;
 use super::connector::{Connector, root_cause};
+use super::crashes::CRASHES_MAX;
 use super::credentials::Credentials;
 use super::event::Events;
 use super::pool::Pool;
@@ -149,6 +150,12 @@ impl Endpoint {
     ) -> Result<Answer, Failure> {
         let turn = sent.first;
         let record = (turn.partition(), turn.offset());
+        if sent.others == 0 && self.service.crashes().take_cause(record) {
+            let url = &self.url;
+            return Err(Failure::permanent(format!(
+                "{url} has gone down {CRASHES_MAX} times while it handled this record"
+            )));
+        }
         if !self.service.crashes().start(record, started) {
             return Err(Failure::postpone(SUSPECT_WAIT));
         }
@@ -323,6 +330,7 @@ impl Endpoint {
         }
         let (record, key) = ((turn.partition(), turn.offset()), names::of_group(turn.group()));
         self.service.crashes().broke(record, key, Instant::now());
+        self.service.check_connection();
         failure
     }
 

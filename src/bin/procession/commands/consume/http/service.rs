@@ -23,6 +23,7 @@ pub(super) struct Service {
     consumer: OnceLock<Handle>,
     /// While it is set, one task tries to connect.
     is_down: AtomicBool,
+    is_checking: AtomicBool,
     crashes: Mutex<Crashes>,
 }
 
@@ -33,6 +34,7 @@ impl Service {
             connector,
             consumer: OnceLock::new(),
             is_down: AtomicBool::new(true),
+            is_checking: AtomicBool::new(false),
             crashes: Mutex::default(),
         }
     }
@@ -50,6 +52,25 @@ impl Service {
         if !self.is_down.swap(true, SeqCst) {
             tokio::spawn(Arc::clone(self).wait_until_up(true));
         }
+    }
+
+    /// Finds out whether a broken connection was a crash. The next request may come only after the service's restart.
+    pub(super) fn check_connection(self: &Arc<Self>) {
+        if self.is_checking.swap(true, SeqCst) {
+            return;
+        }
+        let service = Arc::clone(self);
+        tokio::spawn(async move {
+            // A process that is exiting may close its listener last.
+            for wait in [Duration::ZERO, CONNECT_EVERY] {
+                tokio::time::sleep(wait).await;
+                if service.connector.connect(service.url.uri()).await.is_err() {
+                    service.refused();
+                    break;
+                }
+            }
+            service.is_checking.store(false, SeqCst);
+        });
     }
 
     /// Makes the consumer's health report an outage, or ends that.

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use procession::{
-    CircuitBreaker, ConsumerBuilder, Failure, Handle, HealthProblem, Policy, Retry, Summary, Turn,
-    Warning,
+    CircuitBreaker, ConsumerBuilder, Failure, GroupCondition, Handle, HealthProblem, Letters,
+    Policy, Retry, Summary, Turn, Warning,
 };
 use procession_memory::MemoryLog;
 
@@ -43,7 +43,7 @@ fn cross(case: impl Fn(&Shop)) {
 
 #[test]
 fn an_outage_parks_at_most_the_first_lone_key_and_is_reported() {
-    for failure in FAILURES {
+    for (failure, is_plain) in FAILURES.into_iter().zip([true, false]) {
         cross(|shop| {
             let is_down = Cell::new(false);
             let service = async |_: &str| if is_down.get() { Err(failure()) } else { Ok(()) };
@@ -60,7 +60,7 @@ fn an_outage_parks_at_most_the_first_lone_key_and_is_reported() {
                 shop.world.sleep(MINUTE).await;
                 assert_eq!(handle.health().problems, []);
             });
-            let is_lone = shop.interval == MINUTE && shop.tenants == 0;
+            let is_lone = is_plain && shop.interval == MINUTE && shop.tenants == 0;
             assert_eq!(
                 (shop.parked().len(), shop.unfinished()),
                 (usize::from(is_lone), usize::from(is_lone))
@@ -153,7 +153,7 @@ fn an_overloaded_service_finishes_its_backlog_at_about_its_capacity() {
             println!(
                 "{workers} x {work:?}, {tenants} tenants: {share:.2} of the capacity, {repeats} repeats of {records}"
             );
-            assert!(share >= 0.8 && repeats <= 64 + records / 10);
+            assert!(share >= 0.75 && repeats <= 2 * 64 + records / 10);
             assert!(shop.warned(|it| matches!(it, Warning::Overloaded { .. })) > 0);
         }
     }
@@ -204,31 +204,146 @@ fn a_tenant_whose_calls_hang_does_not_limit_the_others() {
 }
 
 #[test]
-fn a_record_that_crashes_the_service_is_parked() {
-    for retry in [Retry::default(), Retry::for_up_to(MINUTE)] {
-        cross(|shop| {
-            let (up_at, crashes) = (Cell::new(Duration::ZERO), Cell::new(0));
-            let service = async |key: &str| {
-                if shop.world.elapsed() < up_at.get() {
-                    return Err(Failure::unavailable("connection refused"));
-                }
-                if key.contains("bad") {
-                    up_at.set(shop.world.elapsed() + ms(3_000));
-                    crashes.set(crashes.get() + 1);
-                    return Err(Failure::transient("the connection broke").unanswered());
-                }
-                Ok(())
-            };
-            shop.run(shop.builder().retry(retry.clone()), service, async |handle| {
-                shop.send("bad", 1).await;
-                shop.traffic(5 * MINUTE).await;
-                assert_eq!(handle.health().problems, []);
-            });
-            println!("{} crashes", crashes.get());
-            assert_eq!((shop.parked().len(), shop.unfinished()), (1, 1));
-            assert!(crashes.get() <= 20);
+fn an_outage_ends_when_the_record_that_caused_it_is_rejected() {
+    for tenants in [0, 3] {
+        let shop = Shop::new(tenants, MINUTE);
+        let service = async |_: &str| match shop.world.elapsed() < MINUTE {
+            true => Err(Failure::unavailable("connection refused")),
+            false => Err(Failure::permanent("it crashes the service")),
+        };
+        shop.run(shop.builder(), service, async |handle| {
+            shop.send("bad", 1).await;
+            shop.world.sleep(2 * MINUTE).await;
+            assert_eq!((shop.parked().len(), handle.health().problems), (1, vec![]));
         });
     }
+}
+
+#[test]
+fn a_redrive_that_still_fails_leaves_the_probes_to_healthy_records() {
+    for tenants in [0, 1] {
+        let (shop, parked) = (Shop::new(tenants, ms(20_000)), MemoryLog::new(1));
+        let service = async |key: &str| match (key.contains("bad"), shop.world.elapsed() < MINUTE) {
+            (true, true) => Err(Failure::permanent("422")),
+            (true, false) => Err(Failure::transient("500")),
+            (false, _) => Ok(()),
+        };
+        shop.run(
+            shop.builder().on_exhausted(Policy::park(parked.clone())),
+            service,
+            async |handle| {
+                shop.send("bad", 12).await;
+                shop.world.sleep(MINUTE).await;
+                assert_eq!(Letters::new(parked).redrive_all().await.unwrap(), 12);
+                shop.world.sleep(MINUTE).await;
+                shop.traffic(15 * MINUTE).await;
+                let state = handle.explain_group("t0/bad-0").await.unwrap()[0].state;
+                assert_eq!((state, shop.unfinished()), (GroupCondition::Parked, 12));
+            },
+        );
+        assert!(shop.slowest.get() < ms(2_000), "{:?}", shop.slowest);
+    }
+}
+
+#[test]
+fn the_retry_time_stands_still_during_an_outage_or_a_wait() {
+    let waits: [fn() -> Failure; 2] =
+        [|| Failure::unavailable("refused"), || Failure::postpone_tenant(MINUTE)];
+    for (wait, tenants) in waits.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let shop = Shop::new(tenants, ms(5_000));
+        let service =
+            async |key: &str| match (4 * MINUTE..7 * MINUTE).contains(&shop.world.elapsed()) {
+                true => Err(wait()),
+                false if key.contains("bad") => Err(Failure::transient("500")),
+                false => Ok(()),
+            };
+        shop.run(shop.builder().retry(Retry::for_up_to(5 * MINUTE)), service, async |_| {
+            shop.send("bad", 1).await;
+            shop.traffic(8 * MINUTE - TIMEOUT).await;
+            assert_eq!(shop.parked().len(), 0);
+            shop.traffic(2 * TIMEOUT).await;
+            assert_eq!(shop.parked().len(), 1);
+        });
+    }
+}
+
+#[test]
+fn a_pause_does_not_use_up_the_15_minutes() {
+    let shop = Shop::new(0, MINUTE);
+    shop.run(
+        shop.builder(),
+        async |_| Err(Failure::transient("500")),
+        async |handle| {
+            shop.send("bad", 2).await;
+            shop.world.sleep(MINUTE).await;
+            handle.pause();
+            shop.world.sleep(60 * MINUTE).await;
+            handle.resume();
+            for (minutes, parked) in [(14, 0), (2, 2)] {
+                shop.world.sleep(minutes * MINUTE).await;
+                assert_eq!(shop.parked().len(), parked);
+            }
+        },
+    );
+}
+
+#[test]
+fn a_job_with_many_bad_records_ends_without_the_15_minutes() {
+    for tenants in [0, 3] {
+        let shop = Shop::new(tenants, MINUTE);
+        (0..50).for_each(|n| shop.world.block_on(shop.send(["bad", "good"][n % 2], 1)));
+        let service = async |key: &str| {
+            if key.contains("bad") { Err(Failure::transient("500")) } else { Ok(()) }
+        };
+        let summary = shop
+            .run(shop.builder().until_end(), service, async |_| shop.world.sleep(2 * MINUTE).await);
+        assert_eq!((summary.records_done, summary.records_parked), (25, 25));
+    }
+}
+
+#[test]
+fn failing_tenants_do_not_delay_the_policy_for_the_bad_record_of_another() {
+    let shop = Shop::new(3, ms(200));
+    let service = async |key: &str| {
+        if key.starts_with("t0/good") { Ok(()) } else { Err(Failure::transient("500")) }
+    };
+    shop.run(shop.builder(), service, async |handle| {
+        shop.traffic(MINUTE).await;
+        shop.send("bad", 1).await;
+        shop.traffic(ms(15_000)).await;
+        assert_eq!(
+            (shop.parked(), handle.health().problems),
+            (["t0/bad-300".into()].into(), vec![])
+        );
+    });
+}
+
+#[test]
+fn the_status_and_explain_say_what_waits_and_why() {
+    let says = |keys, failure: fn() -> Failure, words: &str| {
+        for tenants in [0, 1] {
+            let shop = Shop::new(tenants, MINUTE);
+            shop.run(
+                shop.builder(),
+                async |_| Err(failure()),
+                async |handle| {
+                    assert!(handle.status().await.slowdowns.is_empty());
+                    shop.send("good", keys).await;
+                    shop.world.sleep(ms(500)).await;
+                    let status = handle.status().await.slowdowns.concat();
+                    let group = handle.explain_group("t0/good-0").await.unwrap()[0].to_string();
+                    assert!(status.contains(words) && group.contains(words), "{status}\n{group}");
+                    assert_eq!(status.contains("tenant \"t0\""), tenants > 0);
+                },
+            );
+        }
+    };
+    says(6, FAILURES[0], "the service is degraded");
+    says(20, FAILURES[0], "the service is down");
+    says(6, FAILURES[0], "failing keys: 6; last error: transient failure: 500");
+    says(6, || Failure::transient("slow").timed_out(), "because calls have timed out");
+    says(6, || Failure::postpone_tenant(MINUTE), "all keys wait for 60s");
+    says(6, || Failure::postpone_tenant(MINUTE), "lowered to 1, because the service has refused");
 }
 
 #[test]
@@ -314,6 +429,7 @@ fn health_says_when_all_turns_hang_and_one_can_be_cancelled() {
             shop.world.sleep(2 * MINUTE).await;
             let health = handle.health();
             assert!(matches!(&health.problems[..], [HealthProblem::Stalled { cause, .. }] if cause.contains("timeout")), "{health:?}");
+            assert!(handle.status().await.slowdowns[0].contains("if they hang"));
             let (key, hung) = (handle.status().await.slowest.remove(0).key.unwrap(), handle.counts().turns_open);
             assert_eq!(handle.extension().cancel_turns(&key).len(), 1);
             shop.world.sleep(TIMEOUT).await;

@@ -1,0 +1,65 @@
+//! Measures how long the time limits of retries have stood still.
+
+use std::time::{Duration, Instant};
+
+/// Time stands still while the dependency is down, or has asked for a wait.
+#[derive(Default)]
+pub(super) struct Standstill {
+    total: Duration,
+    /// The part that `total` lacks: its start, and its end unless the dependency is down.
+    current: Option<(Instant, Instant)>,
+    is_down: bool,
+}
+
+/// The totals of the consumer and of a tenant.
+#[derive(Clone, Copy, Default)]
+pub(in crate::consumer::state) struct Stopped(pub(super) [Duration; 2]);
+
+impl Stopped {
+    /// Returns how long time has stood still in between. The two parts mostly overlap, so the larger one counts.
+    pub(in crate::consumer::state) fn advance(&mut self, to: Self) -> Duration {
+        let from = std::mem::replace(self, to);
+        to.0[0].saturating_sub(from.0[0]).max(to.0[1].saturating_sub(from.0[1]))
+    }
+}
+
+impl Standstill {
+    pub(super) fn total(&self, now: Instant) -> Duration {
+        let Some((from, until)) = self.current else { return self.total };
+        self.total + if self.is_down { now } else { now.min(until) }.saturating_duration_since(from)
+    }
+
+    /// What is left of a wait.
+    pub(super) fn wait(&self, now: Instant) -> Option<Duration> {
+        self.current?.1.checked_duration_since(now).filter(|it| !it.is_zero())
+    }
+
+    pub(super) fn wait_until(&mut self, until: Instant, now: Instant) {
+        self.total = self.total(now);
+        self.current = Some((now, self.current.map_or(until, |it| it.1.max(until))));
+    }
+
+    pub(super) fn set_down(&mut self, is_down: bool, now: Instant) {
+        if self.is_down != is_down {
+            self.wait_until(now, now);
+            self.is_down = is_down;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_waits_and_outages_count_once() {
+        let (mut standstill, start) = (Standstill::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        standstill.wait_until(at(20), at(10));
+        standstill.wait_until(at(13), at(12));
+        assert_eq!([15, 30].map(|it| standstill.total(at(it)).as_secs()), [5, 10]);
+        standstill.set_down(true, at(15));
+        standstill.set_down(false, at(40));
+        assert_eq!(standstill.total(at(100)).as_secs(), 30);
+    }
+}

@@ -1,0 +1,431 @@
+//! Follows the service that the handler calls: its [`Condition`] and its [`Limit`], for the consumer and for each tenant.
+//!
+//! A failed last attempt goes to the policy if both conditions are up, and were when the turn started. Otherwise it is
+//! repeated: without limit while one is down, and for [`PATIENCE`] while one is degraded.
+//!
+//! The consumer's condition treats a tenant like a key. It ignores a tenant that is failing while others succeed.
+
+mod clock;
+mod condition;
+mod limit;
+mod pushback;
+mod report;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use self::clock::Standstill;
+pub(super) use self::clock::Stopped;
+use self::condition::{Condition, State, Ticket};
+use self::limit::Limit;
+use crate::consumer::config::{CircuitBreaker, Options};
+use crate::executor::ERROR_BYTES_MAX;
+use crate::failure::{Failure, truncate};
+use crate::runtime::later;
+use crate::types::{GroupCursor, GroupKey, PartitionId};
+
+/// It starts again whenever a repeated last attempt succeeds, because that shows that waiting helps.
+const PATIENCE: Duration = Duration::from_secs(15 * 60);
+/// A tenant may have too few keys to become degraded, so a record waits this long for one of them to succeed.
+const TENANT_PATIENCE: Duration = Duration::from_secs(60);
+/// The shortest and the longest backoff of a repeated last attempt.
+const REPEAT_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
+/// For this long, a success or a failure describes the present.
+const RECENT: Duration = Duration::from_secs(120);
+/// Records and tenants that have not failed for this long may be forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Dependency {
+    /// Without a circuit breaker, only requested waits are followed.
+    has_breaker: bool,
+    has_tenants: bool,
+    breaker: CircuitBreaker,
+    consumer: Caller,
+    tenants: HashMap<GroupKey, Caller>,
+    /// The failed record of each group, by the group's hash.
+    records: HashMap<u64, Failing>,
+    /// Counts successes and first failures, and the records that have failed again since the last of those.
+    news: u64,
+    failed_since_news: usize,
+    /// The hash of the tenant whose timeout was last pushback, and the time.
+    last_timeout: Option<(u64, Instant)>,
+    /// How long the last turn ran that timed out, or whose record had done so.
+    timed_out_took: Duration,
+    /// The number of entries at which old ones are removed.
+    prune_at: usize,
+}
+
+/// The consumer, or a tenant.
+#[derive(Default)]
+struct Caller {
+    condition: Condition,
+    limit: Limit,
+    standstill: Standstill,
+    /// Its entries in [`Dependency::records`].
+    failing: usize,
+    /// The repeated last attempts that have succeeded.
+    rescues: u64,
+    /// The last failure that found it up, and the last failure or refusal.
+    failing_since: Option<Instant>,
+    failed_at: Option<Instant>,
+    error: String,
+}
+
+struct Failing {
+    partition: PartitionId,
+    tenant: Option<GroupKey>,
+    since: Instant,
+    failed_at: Instant,
+    has_timed_out: bool,
+    /// [`Dependency::news`] at its last failed retry.
+    news: u64,
+    /// When its last attempt first failed, and how much of the time since then counts towards [`PATIENCE`].
+    waits_since: Option<Instant>,
+    degraded: Duration,
+    /// [`Dependency::standstill`] at its last failure.
+    standstill: Stopped,
+    /// [`Caller::rescues`] of the consumer and of its tenant at its last failure.
+    rescues: [u64; 2],
+}
+
+/// What held when a turn started. A pair is for the consumer and for the turn's tenant.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stamp {
+    /// `None` once the turn's result is counted.
+    tickets: Option<[Ticket; 2]>,
+    successes: [u32; 2],
+    was_up: bool,
+    has_timed_out: bool,
+    /// The wait that its handler has asked for.
+    refusal: Option<Duration>,
+}
+
+/// A running turn.
+pub(super) struct Call<'a> {
+    pub(super) tenant: Option<&'a GroupKey>,
+    pub(super) since: Instant,
+    pub(super) stamp: &'a mut Stamp,
+}
+
+/// A record with a transient failure.
+#[derive(Clone, Copy)]
+pub(super) struct Failed<'a> {
+    pub(super) partition: PartitionId,
+    pub(super) group: u64,
+    pub(super) failure: &'a Failure,
+    pub(super) error: &'a str,
+    pub(super) is_last_attempt: bool,
+    /// The consumer runs `until_end`, and no older turn is running.
+    pub(super) may_be_at_end: bool,
+}
+
+impl Dependency {
+    pub(super) fn new(options: &Options) -> Self {
+        let breaker = options.circuit_breaker.unwrap_or_default();
+        Self {
+            has_breaker: options.circuit_breaker.is_some(),
+            has_tenants: options.tenant.is_some(),
+            breaker,
+            consumer: Caller::new(breaker.min_groups),
+            ..Self::default()
+        }
+    }
+
+    #[inline]
+    pub(super) const fn has_breaker(&self) -> bool {
+        self.has_breaker
+    }
+
+    #[inline]
+    pub(super) fn has_failures(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    pub(super) fn has_failed(&self, group: u64) -> bool {
+        self.records.contains_key(&group)
+    }
+
+    pub(super) fn is_down(&self, tenant: Option<&GroupKey>) -> bool {
+        self.state(tenant) == State::Down
+    }
+
+    /// For how long the retry time has stood still, for the consumer and for a tenant.
+    pub(super) fn standstill(&self, tenant: Option<&GroupKey>, now: Instant) -> Stopped {
+        Stopped(
+            [None, tenant]
+                .map(|it| self.caller(it).map_or(Duration::ZERO, |it| it.standstill.total(now))),
+        )
+    }
+
+    /// `group` may be `None` unless [`has_failures`](Self::has_failures).
+    pub(super) fn started(
+        &mut self,
+        group: Option<u64>,
+        tenant: Option<&GroupKey>,
+        now: Instant,
+    ) -> Stamp {
+        self.add_tenant(tenant);
+        let record = group.and_then(|it| self.records.get(&it));
+        let (is_first, is_apart) = (record.is_none(), self.is_apart(tenant, now));
+        let mut stamp = Stamp {
+            was_up: self.state(None).max(self.state(tenant)) == State::Up,
+            has_timed_out: record.is_some_and(|it| it.has_timed_out),
+            ..Stamp::default()
+        };
+        for (index, caller) in self.callers(tenant).enumerate() {
+            let is_counted = is_first && !(index == 0 && is_apart);
+            stamp.tickets.get_or_insert_default()[index] = caller.condition.started(is_counted);
+            stamp.successes[index] = caller.limit.successes();
+            caller.limit.started(stamp.has_timed_out, now);
+        }
+        stamp
+    }
+
+    /// `group` is as for [`started`](Self::started).
+    pub(super) fn succeeded(
+        &mut self,
+        call: &mut Call<'_>,
+        group: Option<u64>,
+        concurrency: usize,
+        now: Instant,
+    ) {
+        let is_rescue =
+            group.and_then(|it| self.remove(it)).is_some_and(|it| it.waits_since.is_some());
+        (self.news, self.failed_since_news) = (self.news + 1, 0);
+        for (caller, ticket) in self.callers(call.tenant).zip(call.stamp.take_tickets()) {
+            caller.condition.succeeded(ticket);
+            caller.limit.succeeded(call.since, concurrency, now);
+            caller.rescues += u64::from(is_rescue);
+        }
+        self.update_standstill(call.tenant, now);
+    }
+
+    /// If the failure is a last attempt that must be repeated, returns its backoff.
+    pub(super) fn failed(
+        &mut self,
+        call: &mut Call<'_>,
+        failed: Failed<'_>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let (tenant, is_apart) = (call.tenant, self.is_apart(call.tenant, now));
+        let keys = [tenant.map_or(failed.group, |_| GroupCursor::hash_of(tenant)), failed.group];
+        let before = self.remove(failed.group);
+        for (index, (caller, ticket)) in
+            self.callers(tenant).zip(call.stamp.take_tickets()).enumerate()
+        {
+            if caller.condition.state() == State::Up {
+                caller.failing_since = Some(now);
+            }
+            if index == 0 && is_apart {
+                caller.condition.ignore(ticket);
+            } else {
+                caller.condition.failed(ticket, keys[index], failed.failure);
+            }
+            caller.failed_at = Some(now);
+            truncate(failed.error, ERROR_BYTES_MAX).clone_into(&mut caller.error);
+        }
+        self.update_standstill(tenant, now);
+        let news = self.news;
+        match before {
+            Some(_) => self.failed_since_news += 1,
+            None => (self.news, self.failed_since_news) = (news + 1, 0),
+        }
+        let mut record = before.unwrap_or_else(|| Failing::new(failed.partition, tenant, now));
+        let stood_still = record.standstill.advance(self.standstill(tenant, now));
+        if record.waits_since.is_some() {
+            record.degraded += now.saturating_duration_since(later(record.failed_at, stood_still));
+        }
+        (record.news, record.failed_at) = (news, now);
+        record.has_timed_out = failed.failure.symptoms().is_timeout;
+        let is_at_end = failed.may_be_at_end && self.failed_since_news > self.records.len();
+        let is_judged = failed.is_last_attempt && !self.is_down(tenant);
+        let repeat = is_judged
+            .then(|| self.repeat(failed.group, &mut record, call, is_at_end, now))
+            .flatten();
+        self.callers(tenant).for_each(|it| it.failing += 1);
+        self.records.insert(failed.group, record);
+        repeat
+    }
+
+    /// Call this last, for each turn that has [`started`](Self::started).
+    pub(super) fn ended(&mut self, call: &mut Call<'_>, now: Instant) {
+        if call.stamp.has_timed_out {
+            self.timed_out_took = now.saturating_duration_since(call.since);
+        }
+        let mut tickets = call.stamp.take_tickets();
+        for caller in self.callers(call.tenant) {
+            caller.limit.ended(call.stamp.has_timed_out);
+            if let Some(ticket) = tickets.next() {
+                caller.condition.ignore(ticket);
+            }
+        }
+        if let Some(wait) = call.stamp.refusal
+            && let Some(caller) = self.callers(call.tenant).last()
+        {
+            caller.limit.refused(wait, now);
+        }
+    }
+
+    /// The group's record will not be retried. Returns whether it had failed.
+    pub(super) fn forget(&mut self, group: u64) -> bool {
+        self.remove(group).is_some()
+    }
+
+    /// Ends the state down for the consumer and for a tenant, unless they have failed records.
+    pub(super) fn end_outage(&mut self, tenant: Option<&GroupKey>, now: Instant) {
+        self.callers(tenant).filter(|it| it.failing == 0).for_each(|it| it.condition.end_outage());
+        self.update_standstill(tenant, now);
+    }
+
+    /// A pause has ended, which must not have used up any record's [`PATIENCE`].
+    pub(super) fn resumed(&mut self, now: Instant) {
+        self.records.values_mut().for_each(|record| record.failed_at = now);
+    }
+
+    pub(super) fn release(&mut self, partition: PartitionId) {
+        self.remove_all(|record| record.partition == partition);
+    }
+
+    /// Forgets old entries, because a record can leave without a turn. Returns the tenants that lose a limit.
+    pub(super) fn prune(&mut self, now: Instant) -> Vec<GroupKey> {
+        if self.records.len() + self.tenants.len() <= self.prune_at {
+            return Vec::new();
+        }
+        let is_old = |at| later(at, FORGET_AFTER) <= now;
+        self.remove_all(|record| is_old(record.failed_at));
+        let idle = self.tenants.extract_if(|_, it| {
+            it.limit.running() + it.failing == 0 && it.failed_at.is_none_or(is_old)
+        });
+        let mut limited =
+            Vec::from_iter(idle.filter_map(|(name, it)| it.limit.places().map(|_| name)));
+        limited.sort_unstable();
+        self.prune_at = 2 * (self.records.len() + self.tenants.len()).max(512);
+        limited
+    }
+
+    /// Applies the rule at the top of this module to a failed last attempt.
+    fn repeat(
+        &self,
+        group: u64,
+        record: &mut Failing,
+        call: &Call<'_>,
+        is_at_end: bool,
+        now: Instant,
+    ) -> Option<Duration> {
+        let own = self.caller(call.tenant)?;
+        let [of_consumer, of_tenant] =
+            std::mem::replace(&mut record.rescues, [self.consumer.rescues, own.rescues]);
+        if own.rescues != of_tenant
+            || self.state(None) != State::Up && self.consumer.rescues != of_consumer
+        {
+            record.degraded = Duration::ZERO;
+        }
+        let state = self.state(None).max(self.state(call.tenant));
+        let waits = match state {
+            State::Down => true,
+            State::Up if call.stamp.was_up => false,
+            State::Up | State::Degraded => record.degraded < PATIENCE && !is_at_end,
+        };
+        let waited = now.saturating_duration_since(*record.waits_since.get_or_insert(now));
+        let is_tenant_out = self.has_tenants
+            && own.limit.newest_success().is_none_or(|(start, _)| start < record.since);
+        let awaits_tenant = is_tenant_out && now < later(record.since, TENANT_PATIENCE);
+        if !awaits_tenant && (!waits || self.breaker.give_up_after.is_some_and(|it| waited >= it)) {
+            return None;
+        }
+        // A record is due within a quarter of the incident's length after its end. The few records of a small tenant
+        // are its only probes, so they are repeated as often as those.
+        let probes = self.breaker.probe_every.saturating_mul(self.consumer.failing as u32);
+        let delay = if is_tenant_out { probes.min(waited / 4) } else { waited / 4 };
+        let delay = delay.clamp(REPEAT_AFTER[0], REPEAT_AFTER[1]);
+        // Without jitter, records that have overloaded a small service together would do so again.
+        Some(delay.mul_f64(1.0 - fastrand::Rng::with_seed(group ^ self.news).f64() / 2.0))
+    }
+
+    fn state(&self, tenant: Option<&GroupKey>) -> State {
+        let Some(Caller { condition, .. }) = self.caller(tenant) else { return State::Up };
+        let is_one_tenant = self.has_tenants && tenant.is_none() && !condition.do_two_keys_fail();
+        condition.state().min(if is_one_tenant { State::Degraded } else { State::Down })
+    }
+
+    /// Whether a turn has recently succeeded that started while this tenant was failing.
+    fn is_apart(&self, tenant: Option<&GroupKey>, now: Instant) -> bool {
+        let own = tenant.and_then(|it| self.tenants.get(it)).filter(|it| it.is_failing());
+        own.zip(self.consumer.limit.newest_success()).is_some_and(|(own, (start, _))| {
+            Some(start) > own.failing_since && now < later(start, RECENT)
+        })
+    }
+
+    fn update_standstill(&mut self, tenant: Option<&GroupKey>, now: Instant) {
+        let is_down = [None, tenant].map(|it| self.is_down(it));
+        self.callers(tenant)
+            .zip(is_down)
+            .for_each(|(it, is_down)| it.standstill.set_down(is_down, now));
+    }
+
+    #[inline]
+    fn caller(&self, tenant: Option<&GroupKey>) -> Option<&Caller> {
+        tenant.map_or(Some(&self.consumer), |name| self.tenants.get(name))
+    }
+
+    /// The consumer, and then the tenant if there is one.
+    fn callers(&mut self, tenant: Option<&GroupKey>) -> impl Iterator<Item = &mut Caller> {
+        [&mut self.consumer].into_iter().chain(tenant.and_then(|name| self.tenants.get_mut(name)))
+    }
+
+    fn add_tenant(&mut self, tenant: Option<&GroupKey>) {
+        if let Some(name) = tenant.filter(|it| !self.tenants.contains_key(*it)) {
+            self.tenants.insert(name.clone(), Caller::new(self.breaker.min_groups));
+        }
+    }
+
+    fn remove(&mut self, group: u64) -> Option<Failing> {
+        let record = self.records.remove(&group)?;
+        self.failed_since_news -= usize::from(record.news == self.news);
+        self.callers(record.tenant.as_ref()).for_each(|it| it.failing -= 1);
+        Some(record)
+    }
+
+    fn remove_all(&mut self, is_gone: impl Fn(&Failing) -> bool) {
+        let gone = self.records.iter().filter(|(_, record)| is_gone(record));
+        for group in Vec::from_iter(gone.map(|(group, _)| *group)) {
+            self.remove(group);
+        }
+    }
+}
+
+impl Caller {
+    fn is_failing(&self) -> bool {
+        let state = self.condition.state();
+        state == State::Down || state == State::Degraded && self.failing > 1
+    }
+
+    fn new(min_groups: usize) -> Self {
+        Self { condition: Condition::new(min_groups), ..Self::default() }
+    }
+}
+
+impl Failing {
+    fn new(partition: PartitionId, tenant: Option<&GroupKey>, now: Instant) -> Self {
+        let (has_timed_out, news, waits_since, degraded, standstill, rescues) = Default::default();
+        Self {
+            partition,
+            tenant: tenant.cloned(),
+            since: now,
+            failed_at: now,
+            has_timed_out,
+            news,
+            waits_since,
+            standstill,
+            degraded,
+            rescues,
+        }
+    }
+}
+
+impl Stamp {
+    fn take_tickets(&mut self) -> impl Iterator<Item = Ticket> + use<> {
+        self.tickets.take().into_iter().flatten()
+    }
+}

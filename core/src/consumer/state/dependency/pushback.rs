@@ -1,0 +1,84 @@
+//! Applies timeouts and refusals to the limits of the consumer and of the tenant.
+
+use std::time::{Duration, Instant};
+
+use super::limit::{Pushback, SHORT_PARTS};
+use super::{Call, Dependency, RECENT};
+use crate::runtime::later;
+use crate::types::{GroupCursor, GroupKey};
+
+impl Dependency {
+    /// The most turns that a tenant or the consumer may run, if pushback has lowered that.
+    #[inline]
+    pub(in crate::consumer::state) fn places(&self, tenant: Option<&GroupKey>) -> Option<usize> {
+        self.caller(tenant)?.limit.places()
+    }
+
+    /// How long a group must wait, because the records that have timed out have their share of the places.
+    pub(in crate::consumer::state) fn delay(
+        &self,
+        group: u64,
+        concurrency: impl Fn(Option<&GroupKey>) -> usize,
+        now: Instant,
+    ) -> Option<Duration> {
+        let record = self.records.get(&group).filter(|it| it.has_timed_out)?;
+        let admits = |name| {
+            self.caller(name).is_none_or(|it| it.limit.admits_timed_out(concurrency(name), now))
+        };
+        let delay = (self.timed_out_took / SHORT_PARTS).max(Duration::from_millis(10));
+        (!admits(None) || !admits(record.tenant.as_ref())).then_some(delay)
+    }
+
+    /// Returns the limit, if the timeout has lowered one that was at the concurrency.
+    pub(in crate::consumer::state) fn timed_out(
+        &mut self,
+        call: &Call<'_>,
+        now: Instant,
+    ) -> Option<usize> {
+        let Call { tenant, since, .. } = *call;
+        let timeout = now.saturating_duration_since(since);
+        self.timed_out_took = timeout;
+        let accepted =
+            |name, successes| self.caller(name)?.limit.accepted_at_timeout(since, successes, now);
+        let mut limits =
+            [accepted(None, call.stamp.successes[0]), accepted(tenant, call.stamp.successes[1])];
+        if let Some(tenant) = tenant {
+            limits[0].take_if(|_| !self.is_shared_timeout(tenant, since, now));
+        }
+        let is_new = self.places(None).is_none() && self.places(tenant).is_none();
+        for (caller, turns) in self.callers(tenant).zip(limits) {
+            if let Some(turns) = turns {
+                caller.limit.lower(turns, Pushback::Timeout(timeout), now);
+            }
+        }
+        self.places(None).or_else(|| self.places(tenant)).filter(|_| is_new)
+    }
+
+    /// The handler has postponed the turn's tenant, or the consumer.
+    pub(in crate::consumer::state) fn refused(
+        &mut self,
+        call: &mut Call<'_>,
+        until: Instant,
+        now: Instant,
+    ) {
+        self.add_tenant(call.tenant);
+        call.stamp.refusal = Some(until.saturating_duration_since(now));
+        if let Some(caller) = self.callers(call.tenant).last() {
+            caller.standstill.wait_until(until, now);
+            caller.failed_at = caller.failed_at.max(Some(until));
+        }
+    }
+
+    /// Whether a tenant's timeout is pushback for the whole consumer. Tenants may hang each by itself, so it takes two, and
+    /// a sign that they share a queue: the latest success was slow, or there has been none for long.
+    fn is_shared_timeout(&mut self, tenant: &GroupKey, since: Instant, now: Instant) -> bool {
+        let (hash, success) =
+            (GroupCursor::hash_of(Some(tenant)), self.consumer.limit.newest_success());
+        let is_slow = success.is_some_and(|(_, took)| later(since, took * SHORT_PARTS) >= now);
+        let silent_since = success.map(|(start, _)| start).max(self.consumer.failing_since);
+        let is_silent = silent_since.is_some_and(|at| later(at, RECENT) <= now)
+            && self.tenants[tenant].failing > 0;
+        let before = self.last_timeout.replace((hash, now));
+        before.is_some_and(|(other, at)| other != hash && at >= since) && (is_slow || is_silent)
+    }
+}

@@ -1,0 +1,64 @@
+//! Describes the state and the limit for the status.
+
+use std::time::Instant;
+
+use super::condition::State;
+use super::limit::Pushback;
+use super::{Dependency, RECENT};
+use crate::runtime::later;
+use crate::types::GroupKey;
+
+impl Dependency {
+    /// The latest failure, if records wait for an outage that is not that of one tenant.
+    pub(in crate::consumer::state) fn outage(&self) -> Option<&str> {
+        (self.is_down(None) && self.has_failures()).then_some(&self.consumer.error)
+    }
+
+    /// What holds back the consumer, and up to `count` tenants. Takes time linear in the tenants.
+    pub(in crate::consumer::state) fn slowdowns(&self, count: usize, now: Instant) -> Vec<String> {
+        let failed = self.tenants.iter().filter(|(_, it)| it.failed_at.is_some());
+        let mut names = Vec::from_iter(failed.map(|(name, _)| name));
+        names.sort_unstable();
+        let tenants = names.into_iter().filter_map(|name| self.slowdown(Some(name), now));
+        self.slowdown(None, now).into_iter().chain(tenants.take(count)).collect()
+    }
+
+    /// What holds back a tenant, or the consumer.
+    pub(in crate::consumer::state) fn slowdown(
+        &self,
+        tenant: Option<&GroupKey>,
+        now: Instant,
+    ) -> Option<String> {
+        let (caller, mut parts) = (self.caller(tenant)?, Vec::new());
+        let is_recent = caller.failed_at.is_some_and(|at| now < later(at, RECENT));
+        if let Some(wait) = caller.standstill.wait(now) {
+            parts.push(format!(
+                "all keys wait for {wait:.0?}, because the service has asked for fewer calls"
+            ));
+        }
+        if let Some(turns) =
+            caller.limit.places().filter(|it| is_recent || caller.limit.running() >= *it)
+        {
+            let cause = match caller.limit.cause()? {
+                Pushback::Timeout(timeout) => format!("calls have timed out after {timeout:.0?}"),
+                Pushback::Refusal(_) => "the service has refused more calls (429)".to_owned(),
+            };
+            parts.push(format!("the concurrency is lowered to {turns}, because {cause}"));
+        }
+        let state = match self.state(tenant) {
+            State::Up => None,
+            State::Degraded => {
+                Some("degraded, so last attempts are repeated and the failure policy waits")
+            }
+            State::Down => Some("down, so records wait until a probe succeeds"),
+        };
+        if let Some(state) = state.filter(|_| is_recent && caller.failing > 0) {
+            parts.push(format!(
+                "the service is {state} (failing keys: {}; last error: {})",
+                caller.failing, caller.error
+            ));
+        }
+        let owner = tenant.map(|name| format!("tenant \"{name}\": ")).unwrap_or_default();
+        (!parts.is_empty()).then(|| owner + &parts.join("; "))
+    }
+}

@@ -1,0 +1,150 @@
+//! Plays traffic against a simulated service, and measures what happens to the records. Times are in seconds.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use procession::{CircuitBreaker, ConsumerBuilder, Policy, Retry, Turn};
+use procession_memory::MemoryLog;
+
+use crate::common::run_during;
+use crate::service::{Behaviour, OUTAGE_FROM, Service};
+use crate::support::{Virtual, fill};
+
+/// The concurrency of HTTP push, and the timeout that its guide recommends.
+const CONCURRENCY: usize = 64;
+const TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a run continues after its last record was sent.
+const DRAIN_MAX: f64 = 3_600.0;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Traffic {
+    pub(crate) backlog: usize,
+    /// Records per second, which come `burst` at a time.
+    pub(crate) rate: f64,
+    pub(crate) burst: usize,
+    pub(crate) seconds: f64,
+    pub(crate) keys: usize,
+    /// All records of a key meet the outage, or none.
+    pub(crate) fails_by_key: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) tenants: usize,
+    pub(crate) retries_ten_minutes: bool,
+    pub(crate) seed: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcome {
+    /// The good records that have reached the policy.
+    pub(crate) lost: usize,
+    pub(crate) unfinished: usize,
+    /// The 95th percentile of the time from send to success, for the records that have never failed.
+    pub(crate) delay: f64,
+    /// The median time from the first call for a bad record to its last.
+    pub(crate) parked_after: f64,
+    pub(crate) calls_per_record: f64,
+    pub(crate) of_capacity: f64,
+    /// For how long after the outage the concurrency was still lowered.
+    pub(crate) limited_for: f64,
+}
+
+#[derive(Default)]
+struct Sent {
+    at: f64,
+    kind: f64,
+    calls: usize,
+    first_call: f64,
+    last_call: f64,
+    done_at: Option<f64>,
+}
+
+pub(crate) fn run(traffic: Traffic, behaviour: Behaviour, settings: Settings) -> Outcome {
+    let (world, log) = (Virtual::new(), MemoryLog::new(2));
+    let mut random = fastrand::Rng::with_seed(settings.seed);
+    let service = RefCell::new(Service::new(behaviour, random.fork()));
+    let records = RefCell::new(Vec::<Sent>::new());
+    let now = || world.elapsed().as_secs_f64();
+    let sleep = |seconds| world.sleep(Duration::from_secs_f64(seconds));
+    let handler = async |turn: Turn| {
+        let number: usize = str::from_utf8(turn.payload()).unwrap().parse().unwrap();
+        let kind = records.borrow_mut()[number].called(now());
+        let (time, result) = service.borrow_mut().call(kind, now());
+        sleep(time).await;
+        result.map(|()| records.borrow_mut()[number].done_at = Some(now()))
+    };
+    let mut new_record = |_| {
+        let (key, mut records) = (random.usize(..traffic.keys), records.borrow_mut());
+        let kind =
+            if traffic.fails_by_key { key as f64 / traffic.keys as f64 } else { random.f64() };
+        records.push(Sent { at: now(), kind, ..Sent::default() });
+        (format!("t{}/{key}", key % settings.tenants.max(1)), (records.len() - 1).to_string())
+    };
+    let (mut limited_at, mut looked_at) = (0.0, 0.0);
+    let summary = run_during(&world, builder(&world, &log, settings), handler, async |handle| {
+        fill(log.clone(), Vec::from_iter((0..traffic.backlog).map(&mut new_record))).await;
+        while now() < traffic.seconds {
+            fill(log.clone(), Vec::from_iter((0..traffic.burst).map(&mut new_record))).await;
+            sleep(traffic.burst as f64 / traffic.rate).await;
+            if now() >= looked_at + 20.0 {
+                looked_at = now();
+                if handle.status().await.usage.turns_max < CONCURRENCY {
+                    limited_at = now();
+                }
+            }
+        }
+        let finished = || (handle.counts().records_done + handle.counts().records_skipped) as usize;
+        while finished() < records.borrow().len() && now() < traffic.seconds + DRAIN_MAX {
+            sleep(10.0).await;
+        }
+    });
+    assert_eq!(summary.turns_panicked, 0);
+    let records = records.take();
+    let bad = || records.iter().filter(|it| it.kind < behaviour.bad);
+    let healthy = records.iter().filter(|it| it.calls == 1);
+    let last_done = records.iter().filter_map(|it| it.done_at).fold(0.0, f64::max);
+    Outcome {
+        lost: (summary.records_skipped as usize).saturating_sub(bad().count()),
+        unfinished: records.len() - (summary.records_done + summary.records_skipped) as usize,
+        delay: percentile(healthy.filter_map(|it| Some(it.done_at? - it.at)), 0.95),
+        parked_after: percentile(bad().map(|it| it.last_call - it.first_call), 0.5),
+        calls_per_record: records.iter().map(|it| it.calls as f64).sum::<f64>()
+            / records.len() as f64,
+        of_capacity: summary.records_done as f64 / last_done / behaviour.capacity(),
+        limited_for: (limited_at - OUTAGE_FROM - behaviour.outage).max(0.0),
+    }
+}
+
+/// Under `Skip`, each record reaches the policy by itself, and not with its key.
+fn builder(world: &Virtual, log: &MemoryLog, settings: Settings) -> ConsumerBuilder {
+    let mut builder = (log.subscribe("test").runtime(world.clone()).seed(settings.seed))
+        .concurrency(CONCURRENCY)
+        .circuit_breaker(CircuitBreaker::default())
+        .turn_timeout(TIMEOUT)
+        .on_exhausted(Policy::Skip);
+    if settings.retries_ten_minutes {
+        builder = builder.retry(Retry::for_up_to(Duration::from_secs(600)));
+    }
+    match settings.tenants {
+        0 => builder,
+        _ => builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into())),
+    }
+}
+
+fn percentile(values: impl Iterator<Item = f64>, share: f64) -> f64 {
+    let mut values: Vec<_> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get((share * values.len() as f64) as usize).copied().unwrap_or(0.0)
+}
+
+impl Sent {
+    /// Returns its kind.
+    const fn called(&mut self, now: f64) -> f64 {
+        if self.calls == 0 {
+            self.first_call = now;
+        }
+        (self.calls, self.last_call) = (self.calls + 1, now);
+        self.kind
+    }
+}

@@ -1,0 +1,16 @@
+//! Services that are down, busy, slow or partly failing, under a virtual clock.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+#[path = "../support/common.rs"]
+mod common;
+#[path = "../support/logs.rs"]
+mod logs;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod blame;
+mod breaker;
+mod incident;
+mod service;
+mod table;
