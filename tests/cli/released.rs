@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::support::Folder;
 
-const RELEASES: [&str; 1] = ["92ecc21"];
+const RELEASES: [&str; 2] = ["92ecc21", "7b546798"];
 
 #[test]
 fn released_commands_and_options_are_unchanged() {
@@ -30,7 +30,9 @@ fn released_configuration_keys_are_accepted() {
     }
     for (index, line) in released("config").iter().enumerate() {
         println!("{line}");
-        folder.write("c.toml", format!("tenant_separator = \"/\"\n{line}\n"));
+        // Tenants need an order per key.
+        let tenants = if line.starts_with("order =") { "" } else { "tenant_separator = \"/\"" };
+        folder.write("c.toml", format!("{tenants}\n{line}\n").replace("; ", "\n"));
         folder.ok(&format!("consume log --subscription s{index} --until-end --config c.toml"));
     }
 }
@@ -48,7 +50,9 @@ pub(crate) fn assert_keeps(listing: &str, facts: &BTreeSet<String>) {
 }
 
 fn released(listing: &str) -> Vec<String> {
-    let text = RELEASES.map(|it| fs::read_to_string(path(it, listing)).unwrap()).concat();
+    // The first release had no `--http-batch`.
+    let releases = RELEASES.iter().skip(usize::from(listing == "batch"));
+    let text: String = releases.map(|it| fs::read_to_string(path(it, listing)).unwrap()).collect();
     text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
 }
 

@@ -7,22 +7,55 @@ use base64::engine::general_purpose::STANDARD;
 use futures::executor::block_on;
 use hmac::{Hmac, KeyInit, Mac};
 use procession::{Log, Record, Timestamp};
+use serde_json::{Map, Value, json};
 use sha2::Sha256;
 
-use super::server::{Request, Server, status};
+use super::server::{Request, Server, reply, status};
 use super::to_end;
 use crate::released::assert_keeps;
 use crate::support::Folder;
 
 const KEY: [u8; 32] = [7; 32];
+const CASES: [&str; 4] = ["json", "event", "tombstone", "redriven"];
 
 #[test]
 fn released_request_headers_are_unchanged() {
-    let folder = Folder::new();
     let server = Server::start(|it| match (it.get("ce-tombstone"), it.get("ce-redriven")) {
         (Some(_), None) => status(400),
         _ => status(200),
     });
+    assert_keeps("http", &describe(&server, "", |_| Vec::new()));
+}
+
+/// The last record is redriven only if the response's format is still understood.
+#[test]
+fn the_released_batch_format_is_unchanged() {
+    let event = |request: &Request| {
+        let [event]: [Map<String, Value>; 1] = serde_json::from_slice(&request.body).unwrap();
+        event
+    };
+    let server = Server::start(move |request| {
+        let event = event(request);
+        let fails = event.contains_key("tombstone") && !event.contains_key("redriven");
+        let code = if fails { 400 } else { 200 };
+        let entry = json!({ "recordid": event["recordid"], "status": code, "error": "text" });
+        reply(200, "", &json!({ "statuses": [entry] }).to_string())
+    });
+    let mut facts = describe(&server, "--http-batch 10", |request| {
+        event(request).iter().map(|(name, value)| (format!(".{name}"), value.to_string())).collect()
+    });
+    // An event may gain attributes, and each batch has a new id.
+    facts.retain(|it| !it.contains(": content-length: ") && !it.contains(": webhook-id: "));
+    assert_keeps("batch", &facts);
+}
+
+/// Posts a record for each of the [`CASES`]. Returns the headers of the requests, and the `fields` of their bodies.
+fn describe(
+    server: &Server,
+    options: &str,
+    fields: impl Fn(&Request) -> Vec<(String, String)>,
+) -> BTreeSet<String> {
+    let folder = Folder::new();
     let record = |payload: &'static str| {
         Record::new("acme/ü 7", payload).with_timestamp(Timestamp::from_millis(1_800_000_000_123))
     };
@@ -37,31 +70,38 @@ fn released_request_headers_are_unchanged() {
     folder.write("token", "t0ken");
     folder.write("secret", format!("whsec_{}", STANDARD.encode(KEY)));
     folder.write("c.toml", "turn_timeout = \"1m\"");
-    let options = "--park parked --config c.toml --http-token-file token --http-secret-file secret";
-    to_end(&folder, &server, options).ok();
+    let options = format!(
+        "--park parked --config c.toml --http-token-file token --http-secret-file secret {options}"
+    );
+    to_end(&folder, server, &options).ok();
     let mut redrive = folder.command("parked redrive --log parked");
     assert!(redrive.arg("acme/ü 7").output().unwrap().status.success());
-    to_end(&folder, &server, options).ok();
+    to_end(&folder, server, &options).ok();
 
     let log = folder.open("log");
     let (uuid, mut facts) = (log.info().uuid.to_string(), BTreeSet::new());
     block_on(log.close()).unwrap();
-    for (case, request) in ["json", "event", "tombstone", "redriven"].iter().zip(server.requests())
-    {
+    for (case, request) in CASES.iter().zip(server.requests()) {
         facts.insert(format!("{case}: {}", request.line));
-        for (name, value) in request.headers.iter().filter(|(name, _)| name != "host") {
+        let headers = request.headers.iter().filter(|(name, _)| name != "host");
+        for (name, value) in headers.chain(&fields(&request)) {
             let value = stable(&request, name, value).replace(&uuid, "{log}");
             facts.insert(format!("{case}: {name}: {value}"));
         }
     }
-    assert_keeps("http", &facts);
+    facts
 }
 
 /// Replaces what differs between runs, and keeps its format.
 fn stable(request: &Request, name: &str, value: &str) -> String {
     match name {
-        "ce-deadline" | "ce-fencingtoken" | "webhook-timestamp" => {
+        "ce-deadline" | "ce-fencingtoken" | ".deadline" | ".fencingtoken" | "webhook-timestamp" => {
             value.replace(|it: char| it.is_ascii_digit(), "N")
+        }
+        // Its digest covers the log time.
+        "ce-recorduid" | ".recorduid" => {
+            let (id, digest) = value.rsplit_once('-').unwrap();
+            format!("{id}-{}", digest.replace(|it: char| it.is_ascii_hexdigit(), "N"))
         }
         "user-agent" => value.replace(env!("CARGO_PKG_VERSION"), "{version}"),
         "webhook-signature" => {

@@ -14,13 +14,16 @@ use crate::support::{Seen, commit, database, execute, number, numbered, read_all
 
 /// What `postgres_log_fixture.rs` and `plain_tables_fixture.rs` wrote. Their comments describe it.
 const SEGMENT_TABLES: &str = include_str!("../fixtures/1160061-logs.sql");
-const PLAIN_TABLES: &str = include_str!("../fixtures/92ecc21-logs.sql");
+const PLAIN_TABLES: [&str; 2] =
+    [include_str!("../fixtures/92ecc21-logs.sql"), include_str!("../fixtures/7b546798-logs.sql")];
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn released_logs_continue_after_an_upgrade_in_place() {
     upgrade_in_place(SEGMENT_TABLES).await;
-    check_invoices(&upgrade_in_place(PLAIN_TABLES).await).await;
+    for dump in PLAIN_TABLES {
+        check_invoices(&upgrade_in_place(dump).await).await;
+    }
 }
 
 async fn upgrade_in_place(dump: &str) -> PgPool {
@@ -43,9 +46,11 @@ async fn upgrade_in_place(dump: &str) -> PgPool {
 #[ignore = "needs scripts/postgres"]
 async fn released_logs_continue_after_a_restore_of_their_dump() {
     check_logs(&restore_logs(SEGMENT_TABLES).await).await;
-    let pool = restore_logs(PLAIN_TABLES).await;
-    check_logs(&pool).await;
-    check_invoices(&pool).await;
+    for dump in PLAIN_TABLES {
+        let pool = restore_logs(dump).await;
+        check_logs(&pool).await;
+        check_invoices(&pool).await;
+    }
 }
 
 #[test]
@@ -57,6 +62,7 @@ fn released_migrations_are_unchanged() {
     let releases = [
         include_str!("../fixtures/1160061-migrations.sha256"),
         include_str!("../fixtures/92ecc21-migrations.sha256"),
+        include_str!("../fixtures/7b546798-migrations.sha256"),
     ];
     for released in releases.into_iter().flat_map(str::lines) {
         assert!(lines.iter().any(|it| it == released), "add a migration instead: {released}");
