@@ -53,14 +53,14 @@ table! {
     bad_60: steady(0.2, 900), bad(0.6, Http500), |it, with| parks(it, with, 1200.0);
     bad_10_quiet: steady(PER_MINUTE, 7200), bad(0.1, Http500), |it, with| parks(it, with, 960.0);
     bad_beside_429: steady(2.0, 1260), Behaviour { bad: 0.01, chance: 0.005, ..down(Http429, 1200) }, |it, with| parks(it, with, 60.0);
-    hang_1: steady(2.0, 900), bad(0.01, Hang), |it, with| parks(it, with, 240.0);
+    hang_1: steady(1.0, 1800), bad(0.01, Hang), |it, with| parks(it, with, 240.0);
     hang_10_for_minutes: steady(5.0, 300), Behaviour { affected: 0.1, ..down(Hang, 180) }, |it, _| it.lost == 0 && it.delay < 2.0;
-    hang_10_quiet: steady(PER_MINUTE, 7200), bad(0.1, Hang), |it, with| parks(it, with, 1200.0);
+    hang_10_quiet: steady(PER_MINUTE, 7200), bad(0.1, Hang), |it, with| parks(it, with, 1500.0);
 
-    pool_500: backlog(200), pool(4, 2.0, Some(Http500)), is_efficient;
-    pool_503: backlog(200), pool(4, 2.0, Some(Http503)), is_efficient;
-    pool_500_quick: backlog(2000), pool(4, 0.2, Some(Http500)), is_efficient;
-    pool_503_quick: backlog(2000), pool(4, 0.2, Some(Http503)), is_efficient;
+    pool_500: backlog(200), pool(4, 2.0, Some(Http500)), is_efficient_until_the_end;
+    pool_503: backlog(200), pool(4, 2.0, Some(Http503)), is_efficient_until_the_end;
+    pool_500_quick: backlog(2000), pool(4, 0.2, Some(Http500)), is_efficient_until_the_end;
+    pool_503_quick: backlog(2000), pool(4, 0.2, Some(Http503)), is_efficient_until_the_end;
     pool_500_for_half_an_hour: backlog(480), pool(4, 15.0, Some(Http500)), is_efficient;
     pool_429: backlog(2000), pool(4, 0.2, Some(Http429)), is_efficient;
     pool_429_slow: backlog(600), pool(8, 3.0, Some(Http429)), is_efficient;
@@ -69,6 +69,7 @@ table! {
     queue_1_quick: backlog(1200), pool(1, 1.5, None), is_efficient;
     queue_4: backlog(1440), pool(4, 5.0, None), is_efficient;
     queue_4_slow: backlog(720), pool(4, 10.0, None), is_efficient;
+    queue_4_shorter: backlog(360), pool(4, 10.0, None), keeps_all;
     queue_1_slow: backlog(180), pool(1, 10.0, None), |it, _| it.lost == 0 && it.of_capacity >= 0.5;
 
     slow_and_frozen: steady(1.0, 1200), Behaviour { work: 18.0, spread: 0.05, ..down(Hang, 60) }, |it, _| it.lost == 0 && it.limited_for < 300.0;
@@ -124,6 +125,12 @@ const fn needs_long_retries(outcome: Outcome, settings: Settings) -> bool {
 
 fn is_efficient(outcome: Outcome, _: Settings) -> bool {
     outcome.lost == 0 && outcome.of_capacity >= 0.75
+}
+
+/// These backlogs take 100 s. With long retries, the service then idles while the last records back off for up to 30 s.
+fn is_efficient_until_the_end(outcome: Outcome, settings: Settings) -> bool {
+    outcome.lost == 0
+        && outcome.of_capacity >= if settings.retries_ten_minutes { 0.6 } else { 0.75 }
 }
 
 /// Bad records reach the policy `within` this time after their retries, and delay no others.

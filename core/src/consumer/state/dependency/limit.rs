@@ -28,7 +28,7 @@ pub(super) struct Limit {
     other_started_at: Option<Instant>,
     /// It wraps around.
     successes: u32,
-    /// The start and the duration of the latest turn that has succeeded.
+    /// The latest start of a turn that has succeeded, and the duration of the last that did.
     newest_success: Option<(Instant, Duration)>,
     lowered: Option<Box<Lowered>>,
 }
@@ -64,7 +64,7 @@ impl Limit {
         self.successes
     }
 
-    /// The start and the duration of the latest turn that has succeeded.
+    /// The latest start of a turn that has succeeded, and the duration of the last that did.
     pub(super) const fn newest_success(&self) -> Option<(Instant, Duration)> {
         self.newest_success
     }
@@ -108,7 +108,7 @@ impl Limit {
     pub(super) fn succeeded(&mut self, since: Instant, concurrency: usize, now: Instant) {
         let took = now.saturating_duration_since(since);
         self.successes = self.successes.wrapping_add(1);
-        self.newest_success = self.newest_success.max(Some((since, took)));
+        self.newest_success = Some((self.newest_success.map_or(since, |it| it.0.max(since)), took));
         let Some(it) = &mut self.lowered else { return };
         let is_quick =
             matches!(it.cause, Pushback::Timeout(timeout) if took < timeout / SHORT_PARTS);
@@ -121,6 +121,14 @@ impl Limit {
         }
     }
 
+    /// Whether the record of a turn that has timed out is slow, and not the dependency: a turn has succeeded that started
+    /// clearly later, or that started at about the same time and was quick.
+    pub(super) fn is_overtaken(&self, since: Instant, now: Instant) -> bool {
+        let short = now.saturating_duration_since(since) / SHORT_PARTS;
+        let Some((start, took)) = self.newest_success else { return false };
+        if took < short { later(start, short) > since } else { start > later(since, short) }
+    }
+
     /// The limit for a turn that has timed out, unless that is no pushback. It had started after `successes`.
     pub(super) fn accepted_at_timeout(
         &self,
@@ -128,11 +136,8 @@ impl Limit {
         successes: u32,
         now: Instant,
     ) -> Option<usize> {
-        // If a turn that started clearly later has succeeded, this record is slow, and not the dependency.
-        let soon_after = later(since, now.saturating_duration_since(since) / SHORT_PARTS);
-        let is_overtaken = self.newest_success.is_some_and(|(start, _)| start > soon_after);
         let accepted = (self.successes.wrapping_sub(successes) as usize / 2).max(1);
-        (!is_overtaken && accepted < self.running).then_some(accepted)
+        (!self.is_overtaken(since, now) && accepted < self.running).then_some(accepted)
     }
 
     /// Call this after [`ended`](Self::ended).
@@ -215,6 +220,14 @@ mod tests {
             succeed(&mut limit, 10, took, start + TIMEOUT);
             assert_eq!(limit.accepted_at_timeout(start, 0, start + TIMEOUT), accepted);
         }
+    }
+
+    #[test]
+    fn a_quick_success_at_the_start_of_a_hung_turn_shows_that_there_is_no_queue() {
+        let (mut limit, start) = (Limit::default(), Instant::now());
+        succeed(&mut limit, 1, SECOND, start + SECOND);
+        let is_overtaken = |since| limit.is_overtaken(since, since + TIMEOUT);
+        assert_eq!([start + SECOND, start + TIMEOUT].map(is_overtaken), [true, false]);
     }
 
     #[test]

@@ -322,9 +322,14 @@ impl Dependency {
             record.degraded = Duration::ZERO;
         }
         let state = self.state(None).max(self.state(call.tenant));
+        // At the end of a backlog, only retries are left to overload a service.
+        let is_overloaded =
+            |it: &Caller| it.limit.places().is_some() && !it.limit.is_overtaken(call.since, now);
+        let was_queued =
+            record.has_timed_out && (is_overloaded(own) || is_overloaded(&self.consumer));
         let waits = match state {
             State::Down => true,
-            State::Up if call.stamp.was_up => false,
+            State::Up if call.stamp.was_up && !was_queued => false,
             State::Up | State::Degraded => record.degraded < PATIENCE && !is_at_end,
         };
         let waited = now.saturating_duration_since(*record.waits_since.get_or_insert(now));

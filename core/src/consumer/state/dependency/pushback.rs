@@ -44,6 +44,8 @@ impl Dependency {
             [accepted(None, call.stamp.successes[0]), accepted(tenant, call.stamp.successes[1])];
         if let Some(tenant) = tenant {
             limits[0].take_if(|_| !self.is_shared_timeout(tenant, since, now));
+            // Two limits for one queue would leave it idle.
+            limits[1] = limits[1].filter(|_| limits[0].is_none());
         }
         let is_new = self.places(None).is_none() && self.places(tenant).is_none();
         for (caller, turns) in self.callers(tenant).zip(limits) {

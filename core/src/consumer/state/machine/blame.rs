@@ -75,7 +75,7 @@ impl State {
             self.note_wait(running.id, now, now, effects);
         }
         // The breaker that is open now paces the retry.
-        if is_down || failure.is_common && self.dependency.is_down(None) {
+        if is_down || self.admission.is_circuit_open() && self.dependency.is_down(None) {
             return Blame::Outage;
         }
         if attempt > 1 || repeat.is_some() {

@@ -93,7 +93,7 @@ impl Commands {
             Some(PERMANENT) => Verdict::Failed(Failure::permanent(cause())),
             Some(UNAVAILABLE) => {
                 if !has_breaker {
-                    self.breaker_hint.call_once(|| note(NO_BREAKER));
+                    self.breaker_hint.call_once(|| note(&NO_BREAKER));
                 }
                 Verdict::Failed(Failure::unavailable(cause()))
             }
