@@ -225,6 +225,7 @@ fn a_redrive_that_still_fails_leaves_the_probes_to_healthy_records() {
         let (shop, parked) = (Shop::new(tenants, ms(20_000)), MemoryLog::new(1));
         let service = async |key: &str| match (key.contains("bad"), shop.world.elapsed() < MINUTE) {
             (true, true) => Err(Failure::permanent("422")),
+            (true, false) if shop.world.elapsed() < 5 * MINUTE => Err(Failure::unavailable("503")),
             (true, false) => Err(Failure::transient("500")),
             (false, _) => Ok(()),
         };
@@ -236,12 +237,34 @@ fn a_redrive_that_still_fails_leaves_the_probes_to_healthy_records() {
                 shop.world.sleep(MINUTE).await;
                 assert_eq!(Letters::new(parked).redrive_all().await.unwrap(), 12);
                 shop.world.sleep(MINUTE).await;
-                shop.traffic(15 * MINUTE).await;
+                let group = handle.explain_group("t0/bad-0").await.unwrap()[0].to_string();
+                assert!(group.contains("the service is down"), "{group}");
+                shop.traffic(6 * MINUTE).await;
                 let state = handle.explain_group("t0/bad-0").await.unwrap()[0].state;
                 assert_eq!((state, shop.unfinished()), (GroupCondition::Parked, 12));
             },
         );
         assert!(shop.slowest.get() < ms(2_000), "{:?}", shop.slowest);
+    }
+}
+
+#[test]
+fn a_redrive_that_still_fails_ends_without_other_traffic() {
+    for tenants in [0, 1] {
+        let (shop, parked) = (Shop::new(tenants, MINUTE), MemoryLog::new(1));
+        let run = |failure: fn() -> Failure| {
+            let builder = shop.builder().on_exhausted(Policy::park(parked.clone()));
+            shop.run(
+                builder,
+                async |_| Err(failure()),
+                async |_| shop.world.sleep(2 * MINUTE).await,
+            );
+        };
+        shop.world.block_on(shop.send("bad", 15));
+        run(|| Failure::permanent("422"));
+        shop.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+        run(FAILURES[0]);
+        assert_eq!(shop.warned(|it| matches!(it, Warning::Failed { .. })), 2 * 15);
     }
 }
 
@@ -357,6 +380,7 @@ fn two_bad_keys_on_a_quiet_log_wait_for_15_minutes() {
                 shop.send("bad", 2).await;
                 shop.world.sleep(15 * MINUTE).await;
                 assert!(shop.parked().is_empty() && handle.health().ready);
+                assert_eq!(shop.warned(|it| it.to_string().contains("may be degraded")), 2);
                 shop.world.sleep(MINUTE).await;
                 assert_eq!(shop.parked().len(), 2);
             },

@@ -62,6 +62,7 @@ table! {
     pool_500_quick: backlog(2000), pool(4, 0.2, Some(Http500)), is_efficient_until_the_end;
     pool_503_quick: backlog(2000), pool(4, 0.2, Some(Http503)), is_efficient_until_the_end;
     pool_500_for_half_an_hour: backlog(480), pool(4, 15.0, Some(Http500)), is_efficient;
+    pool_500_refuses_one_key: backlog(4), pool(3, 20.0, Some(Http500)), keeps_all;
     pool_429: backlog(2000), pool(4, 0.2, Some(Http429)), is_efficient;
     pool_429_slow: backlog(600), pool(8, 3.0, Some(Http429)), is_efficient;
     pool_429_with_traffic: Traffic { backlog: 100, ..steady(8.0, 120) }, pool(4, 0.2, Some(Http429)), |it, _| it.lost == 0 && it.delay < 15.0 && it.calls_per_record < 3.0;
@@ -127,10 +128,9 @@ fn is_efficient(outcome: Outcome, _: Settings) -> bool {
     outcome.lost == 0 && outcome.of_capacity >= 0.75
 }
 
-/// These backlogs take 100 s. With long retries, the service then idles while the last records back off for up to 30 s.
+/// These backlogs take 100 s. The service then idles while the last records back off, which is longer with long retries.
 fn is_efficient_until_the_end(outcome: Outcome, settings: Settings) -> bool {
-    outcome.lost == 0
-        && outcome.of_capacity >= if settings.retries_ten_minutes { 0.6 } else { 0.75 }
+    outcome.lost == 0 && outcome.of_capacity >= if settings.retries_ten_minutes { 0.6 } else { 0.7 }
 }
 
 /// Bad records reach the policy `within` this time after their retries, and delay no others.

@@ -90,9 +90,9 @@ impl RunningTurns {
         self.turns.get_mut(&id)
     }
 
-    /// Whether no running turn has started before this one.
-    pub(super) fn is_oldest(&self, id: TurnId) -> bool {
-        self.turns.get(&id).is_some_and(|own| self.turns.values().all(|it| it.since >= own.since))
+    /// The earliest start of the running turns, except for this one.
+    pub(super) fn oldest_beside(&self, id: TurnId) -> Option<Instant> {
+        self.turns.iter().filter(|it| *it.0 != id).map(|it| it.1.since).min()
     }
 
     #[inline]

@@ -40,6 +40,7 @@ pub(super) struct Dependency {
     /// Without a circuit breaker, only requested waits are followed.
     has_breaker: bool,
     has_tenants: bool,
+    until_end: bool,
     breaker: CircuitBreaker,
     consumer: Caller,
     tenants: HashMap<GroupKey, Caller>,
@@ -116,8 +117,8 @@ pub(super) struct Failed<'a> {
     pub(super) failure: &'a Failure,
     pub(super) error: &'a str,
     pub(super) is_last_attempt: bool,
-    /// The consumer runs `until_end`, and no older turn is running.
-    pub(super) may_be_at_end: bool,
+    /// At a last attempt, the earliest start of the other running turns.
+    pub(super) oldest_other: Option<Instant>,
 }
 
 impl Dependency {
@@ -126,6 +127,7 @@ impl Dependency {
         Self {
             has_breaker: options.circuit_breaker.is_some(),
             has_tenants: options.tenant.is_some(),
+            until_end: options.until_end,
             breaker,
             consumer: Caller::new(breaker.min_groups),
             ..Self::default()
@@ -146,6 +148,11 @@ impl Dependency {
         self.records.contains_key(&group)
     }
 
+    /// Whether the last attempt of the group's record has failed before.
+    pub(super) fn is_repeated(&self, group: u64) -> bool {
+        self.records.get(&group).is_some_and(|it| it.waits_since.is_some())
+    }
+
     pub(super) fn is_down(&self, tenant: Option<&GroupKey>) -> bool {
         self.state(tenant) == State::Down
     }
@@ -163,11 +170,12 @@ impl Dependency {
         &mut self,
         group: Option<u64>,
         tenant: Option<&GroupKey>,
+        is_redriven: bool,
         now: Instant,
     ) -> Stamp {
         self.add_tenant(tenant);
         let record = group.and_then(|it| self.records.get(&it));
-        let (is_first, is_apart) = (record.is_none(), self.is_apart(tenant, now));
+        let (is_first, is_apart) = (record.is_none() && !is_redriven, self.is_apart(tenant, now));
         let mut stamp = Stamp {
             was_up: self.state(None).max(self.state(tenant)) == State::Up,
             has_timed_out: record.is_some_and(|it| it.has_timed_out),
@@ -238,11 +246,8 @@ impl Dependency {
         }
         (record.news, record.failed_at) = (news, now);
         record.has_timed_out = failed.failure.symptoms().is_timeout;
-        let is_at_end = failed.may_be_at_end && self.failed_since_news > self.records.len();
         let is_judged = failed.is_last_attempt && !self.is_down(tenant);
-        let repeat = is_judged
-            .then(|| self.repeat(failed.group, &mut record, call, is_at_end, now))
-            .flatten();
+        let repeat = is_judged.then(|| self.repeat(failed, &mut record, call, now)).flatten();
         self.callers(tenant).for_each(|it| it.failing += 1);
         self.records.insert(failed.group, record);
         repeat
@@ -307,10 +312,9 @@ impl Dependency {
     /// Applies the rule at the top of this module to a failed last attempt.
     fn repeat(
         &self,
-        group: u64,
+        Failed { group, oldest_other, .. }: Failed<'_>,
         record: &mut Failing,
         call: &Call<'_>,
-        is_at_end: bool,
         now: Instant,
     ) -> Option<Duration> {
         let own = self.caller(call.tenant)?;
@@ -327,14 +331,19 @@ impl Dependency {
             |it: &Caller| it.limit.places().is_some() && !it.limit.is_overtaken(call.since, now);
         let was_queued =
             record.has_timed_out && (is_overloaded(own) || is_overloaded(&self.consumer));
+        // Slow turns may have filled the service during all of this record's attempts.
+        let is_busy = oldest_other.is_some_and(|it| it <= record.since)
+            && !self.consumer.has_succeeded_since(record.since);
+        let is_at_end = self.until_end
+            && self.failed_since_news > self.records.len()
+            && oldest_other.is_none_or(|it| it >= call.since);
         let waits = match state {
             State::Down => true,
-            State::Up if call.stamp.was_up && !was_queued => false,
+            State::Up if call.stamp.was_up && !was_queued && !is_busy => false,
             State::Up | State::Degraded => record.degraded < PATIENCE && !is_at_end,
         };
         let waited = now.saturating_duration_since(*record.waits_since.get_or_insert(now));
-        let is_tenant_out = self.has_tenants
-            && own.limit.newest_success().is_none_or(|(start, _)| start < record.since);
+        let is_tenant_out = self.has_tenants && !own.has_succeeded_since(record.since);
         let awaits_tenant = is_tenant_out && now < later(record.since, TENANT_PATIENCE);
         if !awaits_tenant && (!waits || self.breaker.give_up_after.is_some_and(|it| waited >= it)) {
             return None;
@@ -401,6 +410,10 @@ impl Dependency {
 }
 
 impl Caller {
+    fn has_succeeded_since(&self, at: Instant) -> bool {
+        self.limit.newest_success().is_some_and(|(start, _)| start >= at)
+    }
+
     fn is_failing(&self) -> bool {
         let state = self.condition.state();
         state == State::Down || state == State::Degraded && self.failing > 1

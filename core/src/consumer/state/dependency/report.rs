@@ -47,10 +47,10 @@ impl Dependency {
         }
         let state = match self.state(tenant) {
             State::Up => None,
-            State::Degraded => {
-                Some("degraded, so last attempts are repeated and the failure policy waits")
+            State::Degraded => Some("degraded, so records get up to 15 minutes of extra retries"),
+            State::Down => {
+                Some("down, so the circuit breaker holds records until a probe succeeds")
             }
-            State::Down => Some("down, so records wait until a probe succeeds"),
         };
         if let Some(state) = state.filter(|_| is_recent && caller.failing > 0) {
             parts.push(format!(

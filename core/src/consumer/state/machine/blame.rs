@@ -37,8 +37,8 @@ impl State {
                 .retry
                 .time_limit()
                 .is_some_and(|it| self.retries.is_out_of_time(record, it, now));
-        let may_be_at_end =
-            is_last_attempt && options.until_end && self.running.is_oldest(running.id);
+        let oldest_other =
+            is_last_attempt.then(|| self.running.oldest_beside(running.id)).flatten();
         let group = group_hash(partition, running.group.as_ref(), offset);
         let Some(turn) = self.running.get_mut(running.id) else { return Blame::Record };
         let (head, mut call) = (turn.group_hash(), turn.call(tenant));
@@ -47,7 +47,7 @@ impl State {
             let concurrency = self.admission.concurrency();
             self.dependency.succeeded(&mut call, Some(head), concurrency, now);
             self.dependency.ended(&mut call, now);
-            *call.stamp = self.dependency.started(None, tenant, now);
+            *call.stamp = self.dependency.started(None, tenant, running.id.is_redrive(), now);
         }
         if failure.symptoms().is_timeout {
             let lowered = self.dependency.timed_out(&call, now);
@@ -56,8 +56,21 @@ impl State {
         // A requested delay says when this record can run, which tells nothing about the others.
         let is_counted = failure.delay().is_none() || failure.is_unavailable();
         let is_first = is_counted && !self.dependency.has_failed(group);
-        let failed = Failed { partition, group, failure, error, is_last_attempt, may_be_at_end };
+        let failed = Failed { partition, group, failure, error, is_last_attempt, oldest_other };
+        let was_repeated = self.dependency.is_repeated(group);
         let repeat = if is_counted { self.dependency.failed(&mut call, failed, now) } else { None };
+        if repeat.is_some() && !was_repeated {
+            effects.warnings.push(Warning::KeepsFailing {
+                partition,
+                offset,
+                group: running.group.clone(),
+                attempts: attempt,
+                attempts_max: options.retry.attempts_max(),
+                error: format!(
+                    "{error}; the service may be degraded, so retries continue for up to 15 minutes"
+                ),
+            });
+        }
         let is_down = self.dependency.is_down(tenant);
         let is_exhausted = is_last_attempt && repeat.is_none();
         let failure = CircuitFailure {

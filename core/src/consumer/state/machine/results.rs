@@ -52,7 +52,7 @@ impl State {
                 self.tenant_of_turn(turn.id()),
             );
             is_first &= !group.is_some_and(|it| self.dependency.has_failed(it));
-            stamp = self.dependency.started(group, tenant.as_ref(), now);
+            stamp = self.dependency.started(group, tenant.as_ref(), turn.is_redriven(), now);
             self.update_caps(tenant, now);
         }
         effects.wake_driver |= self.running.started(turn, is_first, stamp, now);

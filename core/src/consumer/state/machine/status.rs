@@ -244,11 +244,14 @@ impl State {
             status.last_error =
                 error.or_else(|| self.retries.postponed_for(scope)).map(str::to_owned);
             (status.attempts, status.records) = (explain.attempts, explain.records as u64);
-            let slowdown = |tenant| self.dependency.slowdown(tenant, now);
-            status.slowdown = slowdown(status.tenant.as_ref()).or_else(|| slowdown(None));
             status.isolated = explain.cursor.is_some();
         }
-        let Some(letters) = self.dead_letters.letters_of(scope) else { return status };
+        let letters = self.dead_letters.letters_of(scope);
+        if status.head.is_some() || letters.as_ref().is_some_and(|it| it.is_redriving) {
+            let slowdown = |tenant| self.dependency.slowdown(tenant, now);
+            status.slowdown = slowdown(status.tenant.as_ref()).or_else(|| slowdown(None));
+        }
+        let Some(letters) = letters else { return status };
         status.dead_letters = letters.letters;
         status.state = match letters.kind {
             _ if letters.is_redriving => GroupCondition::Redriving,
