@@ -337,9 +337,12 @@ impl Dependency {
         let is_at_end = self.until_end
             && self.failed_since_news > self.records.len()
             && oldest_other.is_none_or(|it| it >= call.since);
+        // The timeout of a first attempt is part of the state already.
+        let is_first_timeout = record.has_timed_out && record.since == now;
+        let is_crowded_out = (was_queued || is_busy) && !is_first_timeout;
         let waits = match state {
             State::Down => true,
-            State::Up if call.stamp.was_up && !was_queued && !is_busy => false,
+            State::Up if call.stamp.was_up && !is_crowded_out => false,
             State::Up | State::Degraded => record.degraded < PATIENCE && !is_at_end,
         };
         let waited = now.saturating_duration_since(*record.waits_since.get_or_insert(now));
