@@ -3,15 +3,25 @@
 //! ```sh
 //! scripts/postgres run -- cargo run --example bulk_upsert --features postgres
 //! ```
+//!
+//! With the arguments `LOG PARK_LOG`, it reads your log instead. Payloads look like `{"level": 7, "version": 3}`.
 
-use procession::{BoxError, Bulk, CircuitBreaker, Failure, FileLog, Policy, Record, Turn};
+use procession::{AnyLog, BoxError, Bulk, CircuitBreaker, Failure, Policy, Record, Turn};
 use sqlx::PgPool;
 use sqlx::postgres::PgConnectOptions;
 
-/// The offset makes a repeated or late statement harmless.
-const UPSERT: &str = "INSERT INTO stock SELECT * FROM unnest($1::text[], $2::int[], $3::bigint[])
-    ON CONFLICT (item) DO UPDATE SET level = excluded.level, log_offset = excluded.log_offset
-    WHERE stock.log_offset < excluded.log_offset";
+/// A tombstone leaves a row without data, which keeps its version.
+const TABLE: &str = "CREATE TABLE IF NOT EXISTS stock_levels (
+    item BYTEA PRIMARY KEY,
+    data JSONB CONSTRAINT valid CHECK ((data->>'level')::int >= 0),
+    version BIGINT CHECK (version IS NOT NULL OR data IS NULL))";
+
+/// The payload's version keeps a late statement from undoing a newer one. Offsets cannot do that, because they start
+/// again when a key moves to another partition.
+const UPSERT: &str = "INSERT INTO stock_levels AS stored
+    SELECT item, data, (data->>'version')::bigint FROM unnest($1::bytea[], $2::text[]::jsonb[]) AS given (item, data)
+    ON CONFLICT (item) DO UPDATE SET data = excluded.data, version = coalesce(excluded.version, stored.version)
+    WHERE (excluded.version < stored.version) IS NOT TRUE";
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
@@ -20,19 +30,14 @@ async fn main() -> Result<(), BoxError> {
     // Only the server can end a statement that waits for a lock, and release the other rows.
     let options = url.parse::<PgConnectOptions>()?.options([("statement_timeout", "5s")]);
     let pool = PgPool::connect_with(options).await?;
-    let table = "CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, level INT CHECK (level >= 0), log_offset BIGINT)";
-    sqlx::query(table).execute(&pool).await?;
+    sqlx::query(TABLE).execute(&pool).await?;
 
     let folder = tempfile::tempdir()?;
-    let log = FileLog::open(folder.path().join("stock")).await?;
-    let parked = FileLog::open(folder.path().join("parked")).await?;
-    let producer = log.producer();
-    let sends = (0..3000).map(|n| {
-        let level = if n == 1017 { -1 } else { n };
-        producer.send(Record::new(format!("item-{}", n % 1000), level.to_string()))
-    });
-    futures::future::try_join_all(sends).await?;
-
+    let (log, parked) = match &Vec::from_iter(std::env::args().skip(1))[..] {
+        [] => (sample(folder.path()).await?, AnyLog::open(folder.path().join("parked")).await?),
+        [log, parked] => (AnyLog::open(log).await?, AnyLog::open(parked).await?),
+        _ => return Err("usage: bulk_upsert [LOG PARK_LOG]".into()),
+    };
     let consumer = log
         .subscribe("stock")
         .on_exhausted(Policy::park(parked))
@@ -41,23 +46,41 @@ async fn main() -> Result<(), BoxError> {
         .build()?;
     let summary = Bulk::new(500).run(consumer, move |turns| upsert(pool.clone(), turns)).await?;
     println!("{} records written, {} parked", summary.records_done, summary.records_parked);
-    Ok(())
+    Ok(log.close().await?)
 }
 
-async fn upsert(pool: PgPool, turns: Vec<Turn>) -> Result<(), BoxError> {
-    let (mut items, mut levels, mut offsets) = (Vec::new(), Vec::new(), Vec::new());
-    for turn in &turns {
-        items.push(turn.group().map(ToString::to_string));
-        levels.push(
-            String::from_utf8_lossy(turn.payload()).parse::<i32>().map_err(Failure::corrupt)?,
-        );
-        offsets.push(i64::try_from(turn.offset().get())?);
+async fn upsert(pool: PgPool, turns: Vec<Turn>) -> Result<(), Failure> {
+    // With `batch`, a turn has several records. Each has its key's whole state, so the last one makes the row.
+    let mut rows = std::collections::BTreeMap::new();
+    for stored in turns.iter().flat_map(Turn::records) {
+        let item: &[u8] = stored.key().ok_or_else(|| Failure::corrupt("no key"))?.as_ref();
+        let data = stored.record.payload().map(|it| str::from_utf8(it)).transpose();
+        rows.insert(item, data.map_err(Failure::corrupt)?);
     }
-    match sqlx::query(UPSERT).bind(items).bind(levels).bind(offsets).execute(&pool).await {
-        Ok(_) => Ok(()),
-        Err(sqlx::Error::Database(error)) if error.is_check_violation() => {
-            Err(Failure::permanent(error.to_string()).into())
-        }
-        Err(error) => Err(error.into()),
+    let (items, data): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
+    sqlx::query(UPSERT).bind(items).bind(data).execute(&pool).await.map(drop).map_err(failure_of)
+}
+
+fn failure_of(error: sqlx::Error) -> Failure {
+    let code = error.as_database_error().and_then(|it| it.code()).unwrap_or_default().into_owned();
+    // The classes 22 and 23 are invalid data and broken constraints.
+    if code.starts_with("22") || code.starts_with("23") {
+        Failure::permanent(error)
+    } else if code == "57014" {
+        Failure::transient(error).timed_out()
+    } else {
+        Failure::transient(error)
     }
+}
+
+async fn sample(folder: &std::path::Path) -> Result<AnyLog, BoxError> {
+    let log = AnyLog::open(folder.join("stock")).await?;
+    let producer = log.producer();
+    let sends = (0..3000).map(|n| {
+        let level = if n == 1017 { -1 } else { n };
+        let data = format!(r#"{{"level": {level}, "version": {}}}"#, n / 1000);
+        producer.send(Record::new(format!("item-{}", n % 1000), data))
+    });
+    futures::future::try_join_all(sends).await?;
+    Ok(log)
 }

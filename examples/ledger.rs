@@ -1,4 +1,4 @@
-//! Several producers send transfers. Each account applies them once, by remembering the last sequence.
+//! Several producers send transfers. Each account applies them once, by remembering their sequences.
 //!
 //! ```sh
 //! cargo run --release --example ledger -- my-bank            # no runtime; Ctrl-C shuts down cleanly
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! You can kill it at any time; the next run resumes. `my-bank/accounts` has one file per account,
-//! with one line per transfer: its sequence, its amount and the new balance.
+//! with one line per transfer: its sequence, its amount, the new balance and its time.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -87,24 +87,29 @@ fn apply(books: &Path, turn: &Turn) -> Result<(), Failure> {
     let path = books.join(account.to_string());
     let book = File::options().read(true).append(true).create(true).open(path);
     let mut book = book.map_err(Failure::transient)?;
-    let (applied, balance) = last_line(&mut book).map_err(Failure::transient)?;
-    if applied.is_none_or(|applied| applied < sequence) {
+    // A log that is restored from a backup reuses sequences, but at a later time.
+    let time = turn.record().log_time.to_string();
+    let (is_applied, balance) = read(&mut book, sequence, &time).map_err(Failure::transient)?;
+    if !is_applied {
         let balance = balance.checked_add(amount);
         let balance = balance.ok_or_else(|| Failure::permanent("the balance overflows"))?;
-        let line = format!("{sequence},{amount},{balance}\n"); // one write: a kill cannot tear it
+        let line = format!("{sequence},{amount},{balance},{time}\n"); // one write: a kill cannot tear it
         book.write_all(line.as_bytes()).map_err(Failure::transient)?;
     }
     // Also for a repeat: its line may not have been synced before the crash.
     book.sync_data().map_err(Failure::transient)
 }
 
-/// The sequence and the balance of the last transfer in a book.
-fn last_line(book: &mut File) -> Result<(Option<u64>, i64), BoxError> {
-    let mut text = String::new();
+/// Whether a book has this transfer, and its balance.
+fn read(book: &mut File, sequence: u64, time: &str) -> Result<(bool, i64), BoxError> {
+    let (mut text, mut is_applied, mut balance) = (String::new(), false, 0);
     book.read_to_string(&mut text)?;
-    let Some(line) = text.lines().last() else { return Ok((None, 0)) };
-    match line.split(',').collect::<Vec<_>>()[..] {
-        [sequence, _, balance] => Ok((Some(sequence.parse()?), balance.parse()?)),
-        _ => Err(format!("bad line in the account's file: {line}").into()),
+    for line in text.lines() {
+        let [number, _, total, ref at @ ..] = line.split(',').collect::<Vec<_>>()[..] else {
+            return Err(format!("bad line in the account's file: {line}").into());
+        };
+        is_applied |= number.parse() == Ok(sequence) && at.first().is_none_or(|at| *at == time);
+        balance = total.parse()?;
     }
+    Ok((is_applied, balance))
 }

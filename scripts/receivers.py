@@ -131,6 +131,11 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
+def psql(statement: str) -> list[str]:
+    command = ["psql", "-XqAt", variable("PROCESSION_POSTGRES"), "-c", "SET client_min_messages = error", "-c", statement]
+    return subprocess.check_output(command, text=True).splitlines()
+
+
 def install() -> None:
     """Installs the versions that the guide names."""
     pip = re.findall(r"^pip install (\S+)$", GUIDE, re.MULTILINE)
@@ -144,8 +149,8 @@ def install() -> None:
     installed.write_text(" ".join(pip + npm))
 
 
-def block(language: str, word: str = "") -> str:
+def block(language: str, word: str = "", guide: str = GUIDE) -> str:
     """The guide's only block in this language that has the word."""
-    blocks = re.findall(rf"^```{language}\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+    blocks = re.findall(rf"^```{language}\n(.*?)^```$", guide, re.MULTILINE | re.DOTALL)
     [source] = [it for it in blocks if word in it]
     return str(source)

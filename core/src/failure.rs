@@ -70,7 +70,8 @@ pub struct Failure {
     class: Class,
     error: BoxError,
     after: Option<Duration>,
-    done: u32,
+    /// `None` if it names no record of the turn.
+    done: Option<u32>,
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
     unavailable: bool,
@@ -80,17 +81,23 @@ pub struct Failure {
 
 /// What a transient failure shows about the handler's dependency.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Symptoms {
+struct Symptoms {
     /// The connection broke, or a gateway answered in its place.
-    pub(crate) is_unanswered: bool,
+    is_unanswered: bool,
     /// The handler has stopped waiting for it, and it may still be working.
-    pub(crate) is_timeout: bool,
+    is_timeout: bool,
+    /// The handler itself is faulty, so neither the dependency nor the record is to blame.
+    is_bug: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Postponed {
     Record,
     Tenant,
+    /// The turn's bulk call has failed, and may have asked its whole tenant to wait.
+    WithBulk {
+        holds_tenant: bool,
+    },
 }
 
 impl Failure {
@@ -169,7 +176,7 @@ impl Failure {
             class,
             error,
             after: None,
-            done: 0,
+            done: None,
             classified: true,
             unavailable: false,
             symptoms: Symptoms::default(),
@@ -179,20 +186,26 @@ impl Failure {
 
     /// Marks the first `records` of a [batch](crate::ConsumerBuilder::batch) as done, and the next
     /// one as the record that failed. The done records are not retried; the rest stay at the head
-    /// of their group, in order. By default none is done.
+    /// of their group, in order.
+    ///
+    /// Without this call, none is done, and any may be the cause. The group's turns then get shorter, without spending
+    /// attempts, until one record fails alone.
     ///
     /// The count is capped at the batch size minus one, so that the failed record is never
     /// finished.
     #[must_use]
     pub const fn after_first(mut self, records: u32) -> Self {
-        self.done = records;
+        self.done = Some(records);
         self
     }
 
     /// How many leading records of the turn are done.
     #[must_use]
     pub const fn records_done(&self) -> u32 {
-        self.done
+        match self.done {
+            Some(records) => records,
+            None => 0,
+        }
     }
 
     /// Retries after `delay` instead of the backoff. The failure still counts as an attempt. Has no
@@ -254,10 +267,6 @@ impl Failure {
         self
     }
 
-    pub(crate) const fn symptoms(&self) -> Symptoms {
-        self.symptoms
-    }
-
     /// Returns the wrapped error.
     #[must_use]
     pub fn into_inner(self) -> BoxError {
@@ -291,7 +300,8 @@ impl Failure {
     pub(crate) fn within(error: impl Into<BoxError>, before: u32, given: u32) -> Self {
         let mut failure = Self::from_error(error.into());
         // A failure never finishes the record that failed.
-        failure.done = before + failure.done.min(given.saturating_sub(1));
+        let done = if given == 1 { Some(0) } else { failure.done };
+        failure.done = done.map(|done| before + done.min(given.saturating_sub(1)));
         failure
     }
 
@@ -299,7 +309,7 @@ impl Failure {
     pub(crate) fn of(error: BoxError, classify: Option<&Classify>) -> Self {
         let mut failure = Self::from_error(error);
         if let (false, Some(classify)) = (failure.classified, classify) {
-            failure.class = classify(&*failure.error);
+            (failure.class, failure.classified) = (classify(&*failure.error), true);
         }
         failure
     }
@@ -326,6 +336,64 @@ impl Failure {
     }
 }
 
+/// For `Bulk` and the protocol of worker processes.
+#[doc(hidden)]
+impl Failure {
+    /// Returns a turn to the consumer, because the call that it shared has failed. Its record still counts as untried.
+    #[must_use]
+    pub fn with_bulk(reason: &str, delay: Duration, holds_tenant: bool) -> Self {
+        let postponed = Some(Postponed::WithBulk { holds_tenant });
+        Self { postponed, ..Self::transient(reason).retry_after(delay) }
+    }
+
+    /// A transient failure that stops the consumer at the last attempt, whatever the policy is.
+    pub fn bug(error: impl Into<BoxError>) -> Self {
+        Self {
+            symptoms: Symptoms { is_bug: true, ..Symptoms::default() },
+            ..Self::transient(error)
+        }
+    }
+
+    /// Undoes [`after_first`](Self::after_first).
+    #[must_use]
+    pub const fn of_whole_turn(mut self) -> Self {
+        self.done = None;
+        self
+    }
+
+    /// Whether [`after_first`](Self::after_first) was called.
+    #[must_use]
+    pub const fn names_record(&self) -> bool {
+        self.done.is_some()
+    }
+
+    /// See [`timed_out`](Self::timed_out).
+    #[must_use]
+    pub const fn is_timeout(&self) -> bool {
+        self.symptoms.is_timeout
+    }
+
+    /// See [`unanswered`](Self::unanswered).
+    #[must_use]
+    pub const fn is_unanswered(&self) -> bool {
+        self.symptoms.is_unanswered
+    }
+
+    /// See [`bug`](Self::bug).
+    #[must_use]
+    pub const fn is_bug(&self) -> bool {
+        self.symptoms.is_bug
+    }
+
+    pub(crate) const fn is_with_bulk(&self) -> bool {
+        matches!(self.postponed, Some(Postponed::WithBulk { .. }))
+    }
+
+    pub(crate) const fn holds_tenant(&self) -> bool {
+        matches!(self.postponed, Some(Postponed::WithBulk { holds_tenant: true }))
+    }
+}
+
 /// Keeps the class of a [`Failure`] inside the error. Any other error is transient, unless
 /// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. The backtrace is dropped, so
 /// that `classify` can downcast the error.
@@ -341,7 +409,7 @@ impl From<anyhow::Error> for Failure {
 struct Metadata {
     class: Class,
     after: Option<Duration>,
-    done: u32,
+    done: Option<u32>,
     classified: bool,
     unavailable: bool,
     symptoms: Symptoms,

@@ -1,7 +1,6 @@
 //! The future of a turn: it takes the queue's steps, and runs the timer and the call of the part that it leads.
 
 use std::collections::HashMap;
-use std::error::Error as _;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -10,17 +9,18 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use procession_core::{BoxError, BoxFuture, Failure, Handle, Runtime, Timer, Turn, TurnId};
+use procession_core::{BoxFuture, Failure, Handle, Runtime, Timer, Turn, TurnId};
 
+use super::Bulk;
 use super::outcome::{BulkOutcome, Results, results_of};
-use super::queue::{Limits, PartId, Queue, Step, Ticket};
+use super::queue::{PartId, Queue, Step, Ticket};
 
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) type SizeOf = Arc<dyn Fn(&Turn) -> usize + Send + Sync>;
 /// It runs the user's code only when the future is polled.
 type Handler =
-    Box<dyn Fn(Vec<Turn>) -> BoxFuture<'static, Result<BulkOutcome, BoxError>> + Send + Sync>;
+    Box<dyn Fn(Vec<Turn>) -> BoxFuture<'static, Result<BulkOutcome, Failure>> + Send + Sync>;
 /// Each of its turns can drop it, from any thread.
 type Call = Arc<Mutex<Option<BoxFuture<'static, Results>>>>;
 
@@ -31,6 +31,7 @@ pub(super) struct Driver {
     /// A call that has waited this long for a place does not start during a drain, which it might outlast.
     late_after: Duration,
     size_of: SizeOf,
+    bytes_setting: &'static str,
     handler: Handler,
     state: Mutex<State>,
 }
@@ -59,7 +60,8 @@ enum Action {
 }
 
 impl Driver {
-    pub(super) fn new(consumer: Handle, limits: Limits, size_of: SizeOf, handler: Handler) -> Self {
+    pub(super) fn new(consumer: Handle, bulk: Bulk, handler: Handler) -> Self {
+        let Bulk { limits, size_of, bytes_setting } = bulk;
         let extension = consumer.extension();
         let queue = Queue::new(limits, extension.uncapped_concurrency());
         Self {
@@ -74,6 +76,7 @@ impl Driver {
             }),
             consumer,
             size_of,
+            bytes_setting,
             handler,
         }
     }
@@ -84,11 +87,18 @@ impl Driver {
         if self.timeout.is_some() {
             extension.set_turn_waiting(id, true);
         }
-        let ticket = self.update(|state| {
+        let (ticket, small_bulks) = self.update(|state| {
             let ticket = state.queue.join(turn, tenant, bytes, || self.clock.now());
             state.wakers.resize(state.wakers.len().max(ticket.0 + 1), None);
-            ticket
+            (ticket, state.queue.take_small_bulks())
         });
+        if let Some(turns) = small_bulks {
+            extension.warn_bulk_limited(format!(
+                "{} limits calls to about {turns} keys; raise it if your service takes larger calls, or raise the \
+                 concurrency for more calls at once",
+                self.bytes_setting
+            ));
+        }
         Joined { driver: Arc::clone(self), turn: id, ticket: Some(ticket), linger: None }
     }
 
@@ -126,7 +136,7 @@ impl Driver {
         let may_begin = |turns: &[Turn], due| {
             extension.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
         };
-        let Some(turns) = state.queue.start(part, may_begin) else { return };
+        let Some(turns) = state.queue.start(part, now, may_begin) else { return };
         let (first, count) = (turns[0].id(), turns.len());
         let mut call = (self.handler)(turns).map(move |output| results_of(output, count)).boxed();
         if count == 1 {
@@ -156,7 +166,8 @@ impl Driver {
             Poll::Ready(Err(Failure::transient(format!(
                 "it ran for longer than {:?} and was dropped",
                 *at - now
-            ))))
+            ))
+            .timed_out()))
         }))
     }
 
@@ -168,19 +179,16 @@ impl Driver {
         // The call is still locked, so no turn of the part can leave.
         let unreported = self.update(|state| {
             state.calls.remove(&part);
-            let (failure, now) = (state.queue.finish(part, results)?, self.clock.now());
+            let now = self.clock.now();
+            let error = state.queue.finish(part, results, now)?;
             state.warned_at.is_none_or(|at| at + WARN_EVERY <= now).then(|| {
                 state.warned_at = Some(now);
-                failure
+                error
             })
         });
         drop(future);
-        if let Some(failure) = unreported {
-            let causes = std::iter::successors(failure.source(), |it| (*it).source());
-            let error = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
-            tracing::warn!(
-                "a call for several keys failed, and is repeated in smaller parts: {error}"
-            );
+        if let Some(error) = unreported {
+            self.consumer.extension().warn_bulk_failed(error);
         }
         Poll::Ready(())
     }

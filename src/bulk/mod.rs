@@ -6,13 +6,15 @@
 mod driver;
 mod outcome;
 mod queue;
+mod ramp;
+mod recovery;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use procession_core::{BoxError, Consumer, Error, ErrorKind, Summary, Turn};
+use procession_core::{BoxError, Consumer, Error, ErrorKind, Handle, Summary, Turn};
 
 use self::driver::{Driver, SizeOf};
 pub use self::outcome::BulkOutcome;
@@ -20,7 +22,8 @@ use self::queue::Limits;
 
 /// The default concurrency is this many full bulks.
 const CALLS: usize = 8;
-/// Keeps that default finite for bulks that only their bytes limit.
+const LINGER: Duration = Duration::from_millis(5);
+/// Keeps the default concurrency finite for bulks that only their bytes limit.
 const CONCURRENCY_MAX: usize = 1 << 24;
 
 /// Runs a handler that takes the turns of many keys at once, such as a multi-row insert.
@@ -40,10 +43,13 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 ///
 /// # Failures
 /// The handler returns one result for all turns, or [one for each](BulkOutcome). If a call fails as a whole, panics or
-/// exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), it is halved until single turns fail. Only those
-/// spend an attempt, and they are retried alone. So a call must be atomic or idempotent.
+/// exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), it is repeated, and split until single turns
+/// fail. Only those spend an attempt. So a call must be atomic or idempotent.
 ///
 /// [`Failure::unavailable`](crate::Failure::unavailable) and a requested delay apply to all turns of the call at once.
+///
+/// With a timeout, the first calls have eight turns. They grow as calls succeed, so that a backlog does not overload a
+/// slow sink.
 ///
 /// # Concurrency
 /// The consumer's [`concurrency`](crate::ConsumerBuilder::concurrency) counts turns, and defaults to eight full bulks.
@@ -54,13 +60,15 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 pub struct Bulk {
     limits: Limits,
     size_of: SizeOf,
+    /// What warnings call the limit in bytes.
+    bytes_setting: &'static str,
 }
 
 impl Bulk {
     /// Calls the handler with 1 to `turns_max` turns.
     pub fn new(turns_max: usize) -> Self {
-        let limits = Limits { turns_max, bytes_max: usize::MAX, linger: Duration::from_millis(5) };
-        Self { limits, size_of: Arc::new(|_| 0) }
+        let limits = Limits { turns_max, bytes_max: usize::MAX, linger: LINGER, timeout: None };
+        Self { limits, size_of: Arc::new(|_| 0), bytes_setting: "`bytes_max`" }
     }
 
     /// Sets how long the first turn of a bulk waits for it to fill. The default is 5 ms. The wait is at most a tenth of
@@ -80,6 +88,13 @@ impl Bulk {
         self
     }
 
+    /// For HTTP push, which applies the timeout itself.
+    #[doc(hidden)]
+    pub const fn for_http(mut self, timeout: Option<Duration>) -> Self {
+        (self.limits.timeout, self.bytes_setting) = (timeout, "--http-batch-bytes");
+        self
+    }
+
     /// Like [`Consumer::run`], with a handler that returns `()` or a `Vec` with a result for each turn.
     ///
     /// # Cancel safety
@@ -88,14 +103,14 @@ impl Bulk {
     /// # Errors
     /// As [`Consumer::run`]. [`Config`](ErrorKind::Config) if a limit is 0, or if the consumer has an
     /// [`output`](crate::ConsumerBuilder::output).
-    pub async fn run<H, F, T, E>(self, consumer: Consumer, handler: H) -> Result<Summary, Error>
+    pub async fn run<H, F, T, E>(mut self, consumer: Consumer, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Vec<Turn>) -> F + Send + Sync + 'static,
         F: Future<Output = Result<T, E>> + Send + 'static,
         T: Into<BulkOutcome>,
         E: Into<BoxError>,
     {
-        let (Self { mut limits, size_of }, handle) = (self, consumer.handle());
+        let (limits, handle) = (self.limits, consumer.handle());
         let refusal = |hint| Error::new(ErrorKind::Config, "run a bulk handler").with_hint(hint);
         if limits.turns_max == 0 || limits.bytes_max == 0 {
             return Err(refusal(
@@ -107,17 +122,45 @@ impl Bulk {
                 "a turn would emit again each time that its call is halved; remove `output`, or use `Consumer::run`",
             ));
         }
-        handle
-            .extension()
-            .set_default_concurrency(limits.turns_max.saturating_mul(CALLS).min(CONCURRENCY_MAX));
-        limits.linger = limits.linger.min(handle.extension().drain_within() / 10);
-        let handler = Arc::new(handler);
+        self.prepare(&handle);
+        let shared = Arc::new((handler, handle.clone()));
         let call = move |turns| {
-            let handler = Arc::clone(&handler);
-            async move { handler(turns).await.map(Into::into).map_err(Into::into) }.boxed()
+            let shared = Arc::clone(&shared);
+            async move {
+                let (handler, consumer) = &*shared;
+                handler(turns)
+                    .await
+                    .map(Into::into)
+                    .map_err(|error| consumer.extension().classify(error.into()))
+            }
+            .boxed()
         };
-        let driver = Arc::new(Driver::new(handle, limits, size_of, Box::new(call)));
+        let driver = Arc::new(Driver::new(handle, self, Box::new(call)));
         consumer.run(move |turn| driver.join(turn)).await
+    }
+
+    /// Fits the limits and the consumer to each other, and warns where that makes bulks smaller.
+    fn prepare(&mut self, consumer: &Handle) {
+        let (Limits { turns_max, linger, timeout, .. }, consumer) =
+            (self.limits, consumer.extension());
+        consumer.expect_bulks();
+        consumer.set_default_concurrency(turns_max.saturating_mul(CALLS).min(CONCURRENCY_MAX));
+        let (concurrency, linger_max) =
+            (consumer.uncapped_concurrency(), consumer.drain_within() / 10);
+        if concurrency < turns_max.min(CONCURRENCY_MAX) {
+            consumer.warn_bulk_limited(format!(
+                "`concurrency` counts keys, so it allows only one call at a time, with {concurrency} keys instead of \
+                 {turns_max}; remove it, or set it to a multiple of {turns_max}"
+            ));
+        }
+        if linger > linger_max.max(LINGER) {
+            consumer.warn_bulk_limited(format!(
+                "a bulk lingers for {linger_max:?} instead of {linger:?}, so that a shutdown has time for its call; \
+                 set `drain_within` to ten times the linger"
+            ));
+        }
+        self.limits.linger = linger.min(linger_max);
+        self.limits.timeout = timeout.or_else(|| consumer.turn_timeout());
     }
 }
 

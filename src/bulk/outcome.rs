@@ -1,12 +1,15 @@
 //! What a bulk handler returns.
 
+use std::error::Error as _;
+
 use procession_core::{BoxError, Failure};
 
 /// The result of a [`Bulk`](crate::Bulk) call that has not failed as a whole. A handler returns what converts to it:
 ///
 /// - `()`: every turn is done.
 /// - `Vec<Result<(), E>>`: a result for each turn, in their order. Each counts like that of an ordinary handler. With
-///   any other number of results, the call has failed.
+///   any other number of results, the call has failed. If that happens until a turn has no attempt left, the consumer
+///   stops, whatever its policy is.
 #[derive(Debug)]
 pub struct BulkOutcome(Option<Vec<Result<(), BoxError>>>);
 
@@ -25,13 +28,14 @@ impl<E: Into<BoxError>> From<Vec<Result<(), E>>> for BulkOutcome {
     }
 }
 
-pub(super) fn results_of(output: Result<BulkOutcome, BoxError>, turns: usize) -> Results {
-    match output.map_err(failure_of)?.0 {
+pub(super) fn results_of(output: Result<BulkOutcome, Failure>, turns: usize) -> Results {
+    // A count of done records cannot apply to every turn of a call.
+    match output.map_err(Failure::of_whole_turn)?.0 {
         None => Ok((0..turns).map(|_| Ok(())).collect()),
         Some(each) if each.len() == turns => {
             Ok(each.into_iter().map(|it| it.map_err(failure_of)).collect())
         }
-        Some(each) => Err(Failure::transient(format!(
+        Some(each) => Err(Failure::bug(format!(
             "the bulk handler returned {} results instead of {turns}; return one for each turn, in their order",
             each.len()
         ))),
@@ -41,4 +45,10 @@ pub(super) fn results_of(output: Result<BulkOutcome, BoxError>, turns: usize) ->
 /// Finds the `Failure` in an error, and leaves any other error to the consumer's `classify`.
 pub(super) fn failure_of(error: impl Into<BoxError>) -> Failure {
     Failure::unavailable_if(error, |_| false)
+}
+
+/// The sources of a failure, on one line.
+pub(super) fn describe(failure: &Failure) -> String {
+    let causes = std::iter::successors(failure.source(), |it| (*it).source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
 }

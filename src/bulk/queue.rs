@@ -1,4 +1,5 @@
-//! Decides which turns share a call, when it starts, and what its failure means. It has no clock and no futures.
+//! Decides which turns share a call and when it starts, and applies the rules of [`recovery`](super::recovery). It has no
+//! clock and no futures.
 //!
 //! ```text
 //!  Lingering ─ full or due ─> Ready ─ a free place ─> Granted ─ start ─> Running ─> a result for each turn
@@ -6,31 +7,32 @@
 //!                               └── its halves, or the turns that are left ─┘
 //! ```
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use procession_core::{Class, Failure, GroupKey, RecordId, Turn};
+use procession_core::{Class, Failure, GroupKey, Turn};
 use slab::Slab;
 
-use super::outcome::{Results, failure_of};
+use super::outcome::{Results, describe, failure_of};
+use super::ramp::Ramp;
+use super::recovery::{Histories, History, PROBES, Recovery};
 
-/// After this many failed calls in a row, a lane sends single turns until one succeeds. Their failures reach the
-/// circuit breaker and the overload limit, which those of bulks do not.
-const PROBE_AFTER: u32 = 3;
-/// After this many of those, the waiting turns go back to the consumer. It is more than opens a default breaker.
-const PROBES_MAX: u32 = 16;
-const RETURNED_FOR: Duration = Duration::from_secs(1);
 /// The calls that busy lanes may have together. As many again are reserved for lanes without a call.
 const SHARED_CALLS_MIN: usize = 32;
-/// The most records that are remembered as failed. A forgotten one joins a bulk again.
-const FAILED_MAX: usize = 100_000;
+const SMALL_BULKS_MAX: usize = 8;
+/// Every turn of a failed call keeps a copy of this much of its error.
+const REASON_CHARS_MAX: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) turns_max: usize,
     pub(super) bytes_max: usize,
     pub(super) linger: Duration,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// A turn, from [`Queue::join`] until its result or [`Queue::leave`]. It is a small number, which is then reused.
@@ -63,18 +65,20 @@ pub(super) struct Queue {
     rotation: VecDeque<LaneKey>,
     /// The parts that are granted or running.
     calls: usize,
-    /// A record's attempt does not show a failure that was not counted.
-    failed: HashMap<RecordId, Resend>,
+    histories: Histories,
+    /// Counts the probes that follow a delay.
+    delays: usize,
+    ramp: Ramp,
+    small_bulks: SmallBulks,
     woken: Vec<Ticket>,
 }
 
-/// How a record is sent after a failure.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Resend {
-    /// It may have made its whole call fail.
-    Alone,
-    /// It had its own result, so it does not harm other turns.
-    WithRetries,
+/// The bulks that the limit in bytes has cut to less than half.
+#[derive(Default)]
+struct SmallBulks {
+    count: usize,
+    turns: usize,
+    is_reported: bool,
 }
 
 enum Entry {
@@ -90,8 +94,12 @@ struct Part {
     /// The end of the linger.
     due: Instant,
     bytes: usize,
-    /// Its turns were in a call that failed.
-    has_failed: bool,
+    /// What applies to any of its turns.
+    history: History,
+    /// While this is above 0, its next call has only its first turn.
+    probes: u8,
+    /// When its last call started.
+    called_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -106,7 +114,16 @@ enum Stage {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct LaneKey {
     tenant: Option<GroupKey>,
-    is_retry: bool,
+    kind: LaneKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum LaneKind {
+    New,
+    /// The parts of failed bulks. They have twice the places, because one part of each bulk may hang.
+    Split,
+    /// Turns that have failed by themselves.
+    Retry,
 }
 
 #[derive(Default)]
@@ -115,12 +132,11 @@ struct Lane {
     open: Option<PartId>,
     ready: VecDeque<PartId>,
     calls: usize,
-    failures_in_a_row: u32,
 }
 
 impl Queue {
     pub(super) fn new(limits: Limits, concurrency: usize) -> Self {
-        let (entries, parts, lanes, rotation, failed, woken) = Default::default();
+        let (entries, parts, lanes, rotation, histories, small_bulks, woken) = Default::default();
         Self {
             limits,
             concurrency: concurrency.max(1),
@@ -129,7 +145,10 @@ impl Queue {
             lanes,
             rotation,
             calls: 0,
-            failed,
+            histories,
+            delays: 0,
+            ramp: Ramp::new(limits.timeout),
+            small_bulks,
             woken,
         }
     }
@@ -148,28 +167,35 @@ impl Queue {
         bytes: usize,
         now: impl Fn() -> Instant,
     ) -> Ticket {
-        let Limits { turns_max, bytes_max, linger } = self.limits;
-        let resend =
-            if self.failed.is_empty() { None } else { self.failed.remove(&turn.record_id()) };
-        let (has_failed, is_retry) =
-            (resend == Some(Resend::Alone), resend.is_some() || turn.attempt() > 1);
-        let goes_alone = is_retry && resend != Some(Resend::WithRetries);
-        let key = LaneKey { tenant, is_retry };
+        let (Limits { turns_max, bytes_max, linger, .. }, history) =
+            (self.limits, self.histories.of(&turn));
+        let kind = match history {
+            History { has_failed: true, .. } => LaneKind::Retry,
+            History { turns_max: Some(_), .. } => LaneKind::Split,
+            History { .. } => LaneKind::New,
+        };
+        let key = LaneKey { tenant, kind };
         let mut open = self.lanes.get(&key).and_then(|lane| lane.open);
-        if let Some(full) =
-            open.take_if(|id| goes_alone || bytes > bytes_max - self.parts[id.0].bytes)
+        if let Some(other) =
+            open.take_if(|id| self.parts[id.0].history.turns_max != history.turns_max)
         {
-            self.close(full);
+            self.close(other);
+        }
+        if let Some(full) = open.take_if(|id| bytes > bytes_max - self.parts[id.0].bytes) {
+            self.close_for_bytes(full);
         }
         let id = open.unwrap_or_else(|| {
-            let (lane, tickets, due) = (key.clone(), Vec::new(), now() + linger);
+            let (lane, tickets, now) = (key.clone(), Vec::new(), now());
+            let (stage, due) = (Stage::Lingering, now + linger);
             let id = self.add_part(Part {
                 lane,
                 tickets,
-                stage: Stage::Lingering,
+                stage,
                 due,
                 bytes: 0,
-                has_failed,
+                history,
+                probes: 0,
+                called_at: now,
             });
             self.lanes.entry(key).or_default().open = Some(id);
             id
@@ -178,11 +204,11 @@ impl Queue {
         let part = &mut self.parts[id.0];
         part.tickets.push(ticket);
         part.bytes += bytes;
-        if goes_alone
-            || part.tickets.len() >= turns_max.min(self.concurrency)
-            || part.bytes >= bytes_max
-        {
+        part.history.add(history);
+        if part.tickets.len() >= history.turns_max.unwrap_or(turns_max).min(self.concurrency) {
             self.close(id);
+        } else if part.bytes >= bytes_max {
+            self.close_for_bytes(id);
         }
         ticket
     }
@@ -215,53 +241,45 @@ impl Queue {
     pub(super) fn start(
         &mut self,
         id: PartId,
+        now: Instant,
         may_begin: impl FnOnce(&[Turn], Instant) -> Vec<bool>,
     ) -> Option<Vec<Turn>> {
         let part = &self.parts[id.0];
-        let turns = Vec::from_iter(part.tickets.iter().map(|it| self.turn(*it).clone()));
+        let turns = Vec::from_iter(part.sent().iter().map(|it| self.turn(*it).clone()));
         let allowed = may_begin(&turns, part.due);
         let refused =
             Vec::from_iter(part.tickets.iter().zip(allowed).filter(|it| !it.1).map(|it| *it.0));
         if refused.is_empty() {
-            self.parts[id.0].stage = Stage::Running;
+            (self.parts[id.0].stage, self.parts[id.0].called_at) = (Stage::Running, now);
             return Some(turns);
         }
-        for ticket in refused {
-            self.end(
-                ticket,
-                Err(Failure::postpone(Duration::ZERO)),
-                self.parts[id.0].lane.is_retry && self.parts[id.0].has_failed,
-            );
-        }
+        self.fail_all(&refused, part.history, || Failure::with_bulk("", Duration::ZERO, false));
         self.parts[id.0].tickets.retain(|it| matches!(self.entries[it.0], Entry::In(..)));
         self.regroup(id);
         None
     }
 
-    /// The call has ended. Returns its failure if it is halved, because then no turn reports that.
-    pub(super) fn finish(&mut self, id: PartId, results: Results) -> Option<Failure> {
-        let part = self.remove_part(id);
-        let key = part.lane.clone();
-        let has_call_succeeded = results.is_ok();
-        let results = match results {
-            Err(failure) if part.tickets.len() == 1 => Ok(vec![Err(failure)]),
-            other => other,
-        };
-        let has_succeeded = results.as_ref().is_ok_and(|each| each.iter().any(Result::is_ok));
-        let (is_transient, unreported) = match results {
+    /// The call has ended. Returns its error if it has failed as a whole, and no turn reports that.
+    pub(super) fn finish(&mut self, id: PartId, results: Results, now: Instant) -> Option<String> {
+        let mut part = self.remove_part(id);
+        let (key, sent) = (part.lane.clone(), part.sent().len());
+        let mut unreported = None;
+        match results {
             Ok(each) => {
-                let is_transient = each.iter().all(|it| it.as_ref().is_err_and(may_be_outage));
-                for (ticket, result) in part.tickets.iter().zip(each) {
-                    self.end_with_own(*ticket, result, &part, has_call_succeeded);
+                if each.iter().any(Result::is_ok) {
+                    self.ramp.succeeded(sent, now.saturating_duration_since(part.called_at));
                 }
-                (is_transient, None)
+                for (ticket, result) in part.tickets.drain(..sent).zip(each) {
+                    // A turn with a result of its own does not harm the others in its call.
+                    self.end(ticket, result, History { has_failed: true, ..History::default() });
+                }
+                self.halve(part);
             }
-            Err(failure) => (may_be_outage(&failure), self.fail_bulk(part, failure)),
-        };
-        if has_succeeded {
-            self.lane(&key).failures_in_a_row = 0;
-        } else {
-            self.count_failure(&key, is_transient);
+            Err(failure) if sent == 1 => {
+                unreported = failure.is_bug().then(|| describe(&failure));
+                self.fail_single(part, failure);
+            }
+            Err(failure) => unreported = self.fail_bulk(part, failure),
         }
         self.settle(&key);
         unreported
@@ -271,9 +289,10 @@ impl Queue {
     pub(super) fn leave(&mut self, ticket: Ticket) {
         if let Some(id) = self.part_of(ticket) {
             let part = &mut self.parts[id.0];
-            if part.stage == Stage::Running && part.tickets.len() == 1 {
+            if part.stage == Stage::Running && part.sent() == [ticket] {
                 // This is also how the consumer ends a single turn at its timeout or after a panic.
-                self.finish(id, Err(Failure::transient("dropped")));
+                let at = part.called_at;
+                self.finish(id, Err(Failure::transient("dropped")), at);
             } else {
                 part.tickets.retain(|it| *it != ticket);
                 self.regroup(id);
@@ -288,6 +307,15 @@ impl Queue {
             Entry::In(id, _) => Some(id),
             Entry::Ended(_) => None,
         }
+    }
+
+    /// Returns their mean size, once, after the limit in bytes has cut several bulks to less than half.
+    pub(super) const fn take_small_bulks(&mut self) -> Option<usize> {
+        let small = &mut self.small_bulks;
+        if small.count < SMALL_BULKS_MAX || std::mem::replace(&mut small.is_reported, true) {
+            return None;
+        }
+        Some(small.turns / small.count)
     }
 
     /// The turns whose step has changed.
@@ -306,87 +334,111 @@ impl Queue {
         self.lanes.get_mut(key).expect("a lane outlives its parts")
     }
 
-    /// Returns the failure, unless the turns have got it.
-    fn fail_bulk(&mut self, mut part: Part, failure: Failure) -> Option<Failure> {
-        if is_wait(&failure) {
-            // The same bulk would form again around a record that postpones it.
-            let go_alone = part.has_failed || failure.is_postponed() && !failure.postpones_tenant();
-            let failure = Arc::new(failure.after_first(0));
-            for ticket in part.tickets {
-                self.end(ticket, Err(failure_of(Arc::clone(&failure))), go_alone);
-            }
+    /// Returns the error, unless the turns report it or it is a postponement.
+    fn fail_bulk(&mut self, mut part: Part, failure: Failure) -> Option<String> {
+        if failure.is_unavailable() || failure.postpones_tenant() {
+            let failure = Arc::new(failure);
+            self.fail_all(&part.tickets, part.history, || failure_of(Arc::clone(&failure)));
             return None;
         }
-        if let Some(delay) = failure.delay().filter(|_| failure.class() == Class::Transient) {
-            // One record may be the cause, so they go alone after the delay.
-            for ticket in part.tickets {
-                self.end(ticket, Err(Failure::postpone(delay)), true);
+        let log_of = |ticket: &Ticket| self.turn(*ticket).partition().log;
+        let has_several_logs = part.tickets.iter().any(|it| log_of(it) != log_of(&part.tickets[0]));
+        let recovery = part.history.bulk_failed(&failure, part.tickets.len(), has_several_logs);
+        part.probes = PROBES;
+        self.recover(part, recovery, &failure);
+        (!failure.is_postponed()).then(|| describe(&failure))
+    }
+
+    /// The call of the part's first turn has failed. If the part has more turns, that was a probe.
+    fn fail_single(&mut self, mut part: Part, failure: Failure) {
+        let ticket = part.tickets.remove(0);
+        let history = part.history.failed_alone(&failure);
+        if !part.tickets.is_empty() {
+            part.probes -= 1;
+            let recovery = Recovery::after_probe(&failure, part.probes);
+            self.recover(part, recovery, &failure);
+        }
+        self.end(ticket, Err(failure), history);
+    }
+
+    fn recover(&mut self, mut part: Part, recovery: Recovery, failure: &Failure) {
+        match recovery {
+            Recovery::Halve => self.halve(part),
+            Recovery::SplitByLog => {
+                let log_of = |ticket: &Ticket| self.turn(*ticket).partition().log;
+                part.tickets.sort_by_key(log_of);
+                let logs = part.tickets.chunk_by(|a, b| log_of(a) == log_of(b));
+                for tickets in Vec::from_iter(logs.map(<[_]>::to_vec)) {
+                    self.run_next(Part { lane: part.lane.clone(), tickets, probes: 0, ..part });
+                }
             }
+            Recovery::Probe => {
+                // Delayed probes return to their bulk, so each record must get its chance and none spend all attempts.
+                if failure.delay().is_some() {
+                    self.delays += 1;
+                    let first = self.delays % part.tickets.len();
+                    part.tickets.rotate_left(first);
+                }
+                part.tickets.sort_by_key(|it| self.turn(*it).attempt());
+                self.run_next(part);
+            }
+            Recovery::Wait { delay, holds_tenant } => {
+                let error = String::from_iter(describe(failure).chars().take(REASON_CHARS_MAX));
+                let reason = format!("a call for its bulk failed: {error}");
+                self.fail_all(&part.tickets, part.history, || {
+                    let waits = Failure::with_bulk(&reason, delay, holds_tenant);
+                    if failure.is_timeout() { waits.timed_out() } else { waits }
+                });
+            }
+        }
+    }
+
+    fn halve(&mut self, mut part: Part) {
+        let half = part.tickets.len().div_ceil(2);
+        (part.probes, part.history.turns_max) = (0, Some(half));
+        for half in [part.split_off(half), part] {
+            if !half.tickets.is_empty() {
+                self.run_next(half);
+            }
+        }
+    }
+
+    fn run_next(&mut self, part: Part) {
+        let id = self.add_part(part);
+        self.make_ready(id, VecDeque::push_front);
+    }
+
+    fn fail_all(&mut self, tickets: &[Ticket], history: History, failure: impl Fn() -> Failure) {
+        for ticket in tickets {
+            self.end(*ticket, Err(failure()), history);
+        }
+    }
+
+    /// The turn's key gets this `history`, if its records will run again.
+    fn end(&mut self, ticket: Ticket, result: Result<(), Failure>, history: History) {
+        let class = result.as_ref().err().map(Failure::class);
+        let Entry::In(_, turn) =
+            std::mem::replace(&mut self.entries[ticket.0], Entry::Ended(result))
+        else {
+            unreachable!("a part has no ended turns")
+        };
+        // The consumer repeats a failed batch in shorter turns.
+        if class.is_some_and(|it| it == Class::Transient || turn.records().len() > 1) {
+            self.histories.set(&turn, history);
         } else {
-            part.has_failed = true;
-            for half in [part.split_off(part.tickets.len() / 2), part] {
-                let id = self.add_part(half);
-                self.make_ready(id, VecDeque::push_front);
-            }
+            self.histories.finished(&turn);
         }
-        Some(failure)
-    }
-
-    fn end_with_own(
-        &mut self,
-        ticket: Ticket,
-        result: Result<(), Failure>,
-        part: &Part,
-        has_call_succeeded: bool,
-    ) {
-        if let Err(failure) = &result
-            && failure.class() == Class::Transient
-        {
-            if has_call_succeeded {
-                self.remember(ticket, Resend::WithRetries);
-            } else if part.has_failed || !is_wait(failure) {
-                self.remember(ticket, Resend::Alone);
-            }
-        }
-        self.end(ticket, result, false);
-    }
-
-    fn remember(&mut self, ticket: Ticket, resend: Resend) {
-        if self.failed.len() >= FAILED_MAX {
-            self.failed.clear();
-        }
-        self.failed.insert(self.turn(ticket).record_id(), resend);
-    }
-
-    fn end(&mut self, ticket: Ticket, result: Result<(), Failure>, goes_alone: bool) {
-        if goes_alone {
-            self.remember(ticket, Resend::Alone);
-        }
-        self.entries[ticket.0] = Entry::Ended(result);
         self.woken.push(ticket);
     }
 
-    /// A permanent failure or a wait shows that the sink answers, so it returns no turns to the consumer.
-    fn count_failure(&mut self, key: &LaneKey, is_transient: bool) {
-        let lane = self.lane(key);
-        lane.failures_in_a_row += u32::from(is_transient || lane.failures_in_a_row < PROBE_AFTER);
-        if lane.failures_in_a_row < PROBE_AFTER + PROBES_MAX {
-            return;
+    fn close_for_bytes(&mut self, id: PartId) {
+        let turns = self.parts[id.0].tickets.len();
+        // With so many turns, the user means the bytes to be the only limit.
+        if turns < self.limits.turns_max / 2 && self.limits.turns_max < super::CONCURRENCY_MAX {
+            self.small_bulks.count += 1;
+            self.small_bulks.turns += turns;
         }
-        lane.failures_in_a_row = PROBE_AFTER;
-        for id in lane.ready.clone() {
-            // A postponement would restart the time limit of a retry.
-            if self.parts[id.0].tickets.iter().all(|it| self.turn(*it).attempt() == 1) {
-                let part = self.remove_part(id);
-                for ticket in part.tickets {
-                    self.end(
-                        ticket,
-                        Err(Failure::postpone(RETURNED_FOR)),
-                        key.is_retry && part.has_failed,
-                    );
-                }
-            }
-        }
+        self.close(id);
     }
 
     /// No more turns join the part.
@@ -473,7 +525,8 @@ impl Queue {
             && let Some(key) = self.rotation.pop_front()
         {
             let calls = self.lane(&key).calls;
-            if calls == 0 || calls < per_lane && self.calls < shared {
+            let places = if key.kind == LaneKind::Split { 2 * per_lane } else { per_lane };
+            if calls == 0 || calls < places && self.calls < shared {
                 self.grant_next(&key);
                 passed = 0;
             } else {
@@ -487,17 +540,18 @@ impl Queue {
 
     fn grant_next(&mut self, key: &LaneKey) {
         let lane = self.lanes.get_mut(key).expect("a lane outlives its parts");
-        let mut id = lane.ready.pop_front().expect("the lane was in the rotation");
+        let id = lane.ready.pop_front().expect("the lane was in the rotation");
         lane.calls += 1;
         self.calls += 1;
+        let was_open = lane.open.take_if(|it| *it == id).is_some();
         let part = &mut self.parts[id.0];
-        if lane.failures_in_a_row >= PROBE_AFTER && part.tickets.len() > 1 {
-            // The next probe is from another part, because bad records are often neighbours.
-            lane.ready.push_back(id);
-            let probe = part.split_off(part.tickets.len() - 1);
-            id = self.add_part(probe);
-        } else {
-            lane.open.take_if(|it| *it == id);
+        if part.sent().len() > self.ramp.turns_max() {
+            let rest = part.split_off(self.ramp.turns_max());
+            let rest = self.add_part(rest);
+            self.lane(key).ready.push_front(rest);
+            if was_open {
+                self.lane(key).open = Some(rest);
+            }
         }
         self.parts[id.0].stage = Stage::Granted;
         self.woken.push(self.parts[id.0].tickets[0]);
@@ -505,16 +559,12 @@ impl Queue {
 }
 
 impl Part {
+    /// The turns of its next or running call.
+    fn sent(&self) -> &[Ticket] {
+        if self.probes > 0 { &self.tickets[..1] } else { &self.tickets }
+    }
+
     fn split_off(&mut self, at: usize) -> Self {
         Self { lane: self.lane.clone(), tickets: self.tickets.split_off(at), ..*self }
     }
-}
-
-/// Whether the failure says nothing about any record.
-const fn is_wait(failure: &Failure) -> bool {
-    failure.is_unavailable() || failure.is_postponed()
-}
-
-fn may_be_outage(failure: &Failure) -> bool {
-    failure.class() == Class::Transient && !failure.is_postponed()
 }

@@ -1,5 +1,8 @@
 //! `Bulk`. It also goes through the incidents.
 
+mod batches;
+mod incidents;
+
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

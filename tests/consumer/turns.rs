@@ -159,7 +159,7 @@ fn a_record_in_the_middle_of_a_batch_has_all_its_attempts_whatever_the_head_has_
             };
             async move {
                 match number {
-                    1 => Err(Failure::transient("busy")),
+                    1 => Err(Failure::transient("busy").after_first(0)),
                     2 => Err(Failure::transient("busy").after_first(2)),
                     _ => Ok(()),
                 }

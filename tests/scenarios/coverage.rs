@@ -65,7 +65,9 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("refused combination", saw!(Event::Stopped(_, Err((procession::ErrorKind::Config, _))))),
     ];
     let live = ["live seek", "live skip"].into_iter().filter(|_| scenario.has(Feature::Live));
-    let noted = noted.into_iter().chain(live).map(|name| (name, outcome.fired.contains(name)));
+    let bulks = scenario.has(Feature::Bulk).then_some("failed bulk");
+    let noted =
+        noted.into_iter().chain(live).chain(bulks).map(|name| (name, outcome.fired.contains(name)));
     let outputs = [
         ("outputs", ran),
         ("exactly once", ran_with(Feature::ExactlyOnce)),

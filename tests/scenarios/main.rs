@@ -16,6 +16,7 @@ mod oracle;
 mod outputs;
 mod scenario;
 mod shrink;
+mod sink;
 mod stored;
 mod stuck;
 #[path = "../support/mod.rs"]
@@ -57,6 +58,17 @@ fn every_receipt_and_command_is_honoured_with_a_delay() {
         let scenario = Scenario::draw(seed, false).with_options().with_delay();
         if seed % 2 == 0 { scenario.with_live_commands() } else { scenario }
     });
+}
+
+#[test]
+fn every_receipt_and_command_is_honoured_in_bulks() {
+    let seeds = seeds(0..40);
+    let is_sample = seeds.end - seeds.start >= 40;
+    let coverage = check(seeds, |seed| {
+        let scenario = Scenario::draw(seed, false).with_options().with_bulks();
+        if seed % 4 == 0 { scenario.with_live_commands() } else { scenario }
+    });
+    assert!(coverage["failed bulk"] > 0 || !is_sample, "{coverage:?}");
 }
 
 #[test]
@@ -103,6 +115,7 @@ fn every_receipt_and_command_is_honoured_on_postgres() {
 fn varied(scenario: Scenario) -> Scenario {
     match scenario.seed % 4 {
         1 => scenario.with_stored_controls(),
+        2 => scenario.with_bulks(),
         3 => scenario.with_delay(),
         _ => scenario,
     }

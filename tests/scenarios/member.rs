@@ -10,14 +10,15 @@ use futures::future::{self, Either, RemoteHandle};
 use futures::{FutureExt, TryStreamExt};
 use procession::leases::{LeaseServer, LeaseWorker};
 use procession::{
-    Budget, CircuitBreaker, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Fence,
-    Handle, Output, Policy, Retry, TenantLimits, Timestamp, Turn, Warning,
+    Budget, Bulk, CircuitBreaker, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Failure,
+    Fence, Handle, Output, Policy, Retry, TenantLimits, Timestamp, Turn, Warning,
 };
 use procession_slots::{Slots, SlotsOptions};
 
-use crate::history::{Event, Member};
+use crate::history::{Event, Member, Version};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
 use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, tenant_of};
+use crate::sink::Sink;
 use crate::support::SimulatedProcess;
 use crate::world::{KEY_HEADER, World, decode};
 use crate::{outputs, transactions};
@@ -163,6 +164,12 @@ async fn run(
     output: Option<Output>,
     folder: PathBuf,
 ) -> Result<(), Error> {
+    if world.scenario.has(Feature::Bulk) {
+        let sink = Arc::new(Sink::new(&world));
+        let handler =
+            move |turns| handle_bulk(Arc::clone(&world), Arc::clone(&sink), member, turns);
+        return Bulk::new(5).run(consumer, handler).await.map(drop);
+    }
     let (leases, stream) =
         (world.scenario.has(Feature::Leases), world.scenario.has(Feature::Stream));
     let handler = move |turn: &Turn| handle(Arc::clone(&world), member, turn, output.as_ref());
@@ -195,52 +202,76 @@ fn handle(
     turn: &Turn,
     output: Option<&Output>,
 ) -> impl Future<Output = Result<(), Failure>> + Send + use<> {
-    let records = turn.records().iter().map(|stored| decode(stored.payload()));
-    let records: Vec<_> = records.map(|(id, _, version)| (id, version)).collect();
-    let began = Event::Began { member, records: records.clone(), redriven: turn.is_redriven() };
-    world.record_of(member, began);
-    let due = || Timestamp::from(world.runtime.wall() - DELAY);
-    if world.scenario.has(Feature::Delay) && turn.records().iter().any(|it| it.log_time > due()) {
-        world.record(Event::Failed(format!("offset {} ran before it was due", turn.offset())));
-    }
-    let key = decode(turn.payload()).1;
+    let mut open = OpenTurn::begin(Arc::clone(&world), member, turn);
     let mut attempts = Vec::new();
     for (stored, output) in turn.records().iter().filter_map(|it| Some(it).zip(output)) {
         let (index, record) = outputs::attempt(&world, stored.payload(), turn.is_redriven());
         turn.emit_for(stored, output, record).expect("a valid output");
         attempts.push(index);
     }
-    let mut open = OpenTurn { world, member, key, done: Vec::new(), rejected: None, ended: false };
     async move {
-        let mut result = Ok(());
-        for (id, version) in records {
-            result = open.process(id, version > 0).await;
-            if result.is_err() {
-                break;
-            }
-        }
-        let done = open.done.len() as u32;
+        let result = open.process_all().await;
+        let done = open.done.len();
         if !open.end() {
             pending::<()>().await;
         }
         let state = &mut *open.world.state();
-        for index in attempts.into_iter().take(done as usize) {
+        for index in attempts.into_iter().take(done) {
             state.attempts[index].succeeded_at = Some(state.events.len());
         }
-        result.map_err(|failure| failure.after_first(done))
+        result
     }
+}
+
+/// Like a transaction, it finishes its turns together.
+async fn handle_bulk(
+    world: Arc<World>,
+    sink: Arc<Sink>,
+    member: Member,
+    turns: Vec<Turn>,
+) -> Result<Vec<Result<(), Failure>>, Failure> {
+    let mut open =
+        Vec::from_iter(turns.iter().map(|it| OpenTurn::begin(Arc::clone(&world), member, it)));
+    sink.accept(&world, turns.len()).await?;
+    let results = future::join_all(open.iter_mut().map(OpenTurn::process_all)).await;
+    if !open.iter_mut().all(OpenTurn::end) {
+        pending::<()>().await;
+    }
+    Ok(results)
 }
 
 struct OpenTurn {
     world: Arc<World>,
     member: Member,
     key: Key,
+    records: Vec<(Id, Version)>,
     done: Vec<Id>,
     rejected: Option<Id>,
     ended: bool,
 }
 
 impl OpenTurn {
+    fn begin(world: Arc<World>, member: Member, turn: &Turn) -> Self {
+        let records = turn.records().iter().map(|stored| decode(stored.payload()));
+        let records: Vec<_> = records.map(|(id, _, version)| (id, version)).collect();
+        let began = Event::Began { member, records: records.clone(), redriven: turn.is_redriven() };
+        world.record_of(member, began);
+        let due = || Timestamp::from(world.runtime.wall() - DELAY);
+        if world.scenario.has(Feature::Delay) && turn.records().iter().any(|it| it.log_time > due())
+        {
+            world.record(Event::Failed(format!("offset {} ran before it was due", turn.offset())));
+        }
+        let key = decode(turn.record().payload()).1;
+        Self { world, member, key, records, done: Vec::new(), rejected: None, ended: false }
+    }
+
+    async fn process_all(&mut self) -> Result<(), Failure> {
+        for (done, (id, version)) in (0..).zip(std::mem::take(&mut self.records)) {
+            self.process(id, version > 0).await.map_err(|failure| failure.after_first(done))?;
+        }
+        Ok(())
+    }
+
     async fn process(&mut self, id: Id, is_superseded: bool) -> Result<(), Failure> {
         let handling = {
             let mut state = self.world.state();
@@ -285,6 +316,7 @@ impl Drop for OpenTurn {
         if !self.ended {
             // No record of a cancelled turn counts as done.
             self.done.clear();
+            self.rejected = None;
             self.end();
         }
     }

@@ -79,6 +79,8 @@ pub(crate) enum Feature {
     /// The handler emits a record for each attempt.
     Outputs,
     ExactlyOnce,
+    /// The handler takes several keys at once, and its [sink](crate::sink) fails some calls.
+    Bulk,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -229,6 +231,12 @@ impl Scenario {
         let drawn = options.into_iter().filter(|(_, n, fits)| random.u8(..*n) == 0 && *fits);
         self.features.extend(drawn.map(|(feature, ..)| feature));
         self.features.extend((self.has(Tenants) && random.bool()).then_some(TenantPauses));
+        self
+    }
+
+    pub(crate) fn with_bulks(mut self) -> Self {
+        self.features.retain(|it| !matches!(it, Feature::Leases | Feature::Stream));
+        self.features.insert(Feature::Bulk);
         self
     }
 

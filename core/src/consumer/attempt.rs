@@ -168,6 +168,11 @@ impl Running {
         Ended { id: self.id, verdict, end, exhausted: Some(Box::new(exhausted)) }
     }
 
+    /// Whether any of several records may have caused the failure.
+    pub(crate) const fn is_any_suspect(&self, failure: &Failure) -> bool {
+        !self.rest.is_empty() && !failure.names_record()
+    }
+
     /// The record that failed is never terminal, whatever count the handler gave.
     pub(crate) fn records_done(&self, failure: &Failure) -> u32 {
         failure.records_done().min(self.rest.len() as u32)
@@ -188,6 +193,10 @@ impl Running {
     ) -> Exhausted {
         let times = if attempts == 1 { "attempt" } else { "attempts" };
         let class = failure.class();
+        let (action, alternative) = match failure.is_bug() {
+            true => (Action::Stop, ""),
+            false => (config.action(class), ", or set `on_exhausted`"),
+        };
         let cause = Cause { class, attempts, error: error_chain(&failure) };
         let mut error = config
             .error(ErrorKind::Exhausted)
@@ -195,13 +204,13 @@ impl Running {
             .at_offset(offset)
             // The failure comes last, because its source follows when the chain is printed.
             .with_hint(format!(
-                "nothing was skipped; fix the cause and restart, or set `on_exhausted`; {failure} after {attempts} {times}"
+                "nothing was skipped; fix the cause and restart{alternative}; {failure} after {attempts} {times}"
             ))
             .caused_by(failure.into_inner());
         if let Some(group) = &self.group {
             error = error.in_group(group.clone());
         }
-        let (claim, group, action) = (self.claim, self.group.clone(), config.action(class));
+        let (claim, group) = (self.claim, self.group.clone());
         Exhausted { claim, offset, group, action, cause, error }
     }
 }

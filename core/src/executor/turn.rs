@@ -3,6 +3,7 @@
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::failure::Failure;
 use crate::ids::FencingToken;
@@ -68,6 +69,8 @@ pub struct Turn {
     lease: Option<NonZeroU64>,
     /// Set if the consumer has outputs.
     emitter: Option<Arc<Emitter>>,
+    /// In a batch, `payload` and `decode` set this flag for the consumer.
+    reads_only_head: Option<Arc<AtomicBool>>,
     records: OneOrMany<Stored>,
 }
 
@@ -87,7 +90,16 @@ impl Turn {
         attempt: NonZeroU32,
         records: OneOrMany<Stored>,
     ) -> Self {
-        Self { id, claim, attempt, log: LogUuid::from_u128(0), lease: None, emitter: None, records }
+        Self {
+            id,
+            claim,
+            attempt,
+            log: LogUuid::from_u128(0),
+            lease: None,
+            emitter: None,
+            reads_only_head: None,
+            records,
+        }
     }
 
     /// Sets the log that [`record_id`](Self::record_id) names, which is zero in a new turn. The consumer
@@ -104,6 +116,19 @@ impl Turn {
 
     pub(crate) fn set_emitter(&mut self, emitter: Arc<Emitter>) {
         self.emitter = Some(emitter);
+    }
+
+    pub(crate) fn report_head_reads(&mut self, flag: Arc<AtomicBool>) {
+        self.reads_only_head = Some(flag);
+    }
+
+    /// The head record, for a handler that seems to expect no other.
+    #[inline]
+    pub(crate) fn only_record(&self) -> &Stored {
+        if let Some(flag) = &self.reads_only_head {
+            flag.store(true, Relaxed);
+        }
+        self.record()
     }
 
     /// Keeps only the head record. The others run again after the turn ends.
@@ -139,7 +164,7 @@ impl Turn {
             [one] => OneOrMany::One(record(one)),
             _ => OneOrMany::Many(positions.iter().map(record).collect()),
         };
-        Self { records, emitter: self.emitter.clone(), ..*self }
+        Self { records, emitter: self.emitter.clone(), reads_only_head: None, ..*self }
     }
 
     /// The partition and group of the turn.
@@ -253,10 +278,12 @@ impl Turn {
 
     /// The head record's payload, empty for a tombstone (see
     /// [`Record::payload`](crate::Record::payload) to tell the two apart).
+    ///
+    /// In a batch, read [`records`](Self::records) instead. This call then causes [a warning](crate::Warning::BatchUnread).
     #[must_use]
     #[inline]
     pub fn payload(&self) -> &[u8] {
-        self.record().payload()
+        self.only_record().payload()
     }
 
     /// The head record's headers.
@@ -326,7 +353,7 @@ impl Turn {
 
     /// Splits the turn into one turn per record.
     pub(crate) fn singly(self) -> Singly {
-        let Self { id, claim, attempt, log, lease, emitter, records } = self;
+        let Self { id, claim, attempt, log, lease, emitter, records, .. } = self;
         Singly { id, claim, attempt, log, lease, emitter, records: records.into_iter() }
     }
 }
@@ -352,6 +379,15 @@ impl Iterator for Singly {
         let attempt = std::mem::replace(&mut self.attempt, NonZeroU32::MIN);
         let Self { id, claim, log, lease, .. } = *self;
         let emitter = self.emitter.clone();
-        Some(Turn { id, claim, attempt, log, lease, emitter, records: OneOrMany::One(record) })
+        Some(Turn {
+            id,
+            claim,
+            attempt,
+            log,
+            lease,
+            emitter,
+            reads_only_head: None,
+            records: OneOrMany::One(record),
+        })
     }
 }

@@ -268,3 +268,34 @@ fn the_options_need_an_endpoint_and_a_size() {
         folder.refuses(&format!("consume log --subscription s --until-end {options}"), 2, "--http");
     }
 }
+
+#[test]
+fn an_endpoint_for_single_events_has_ten_keys_parked_and_not_all() {
+    let (folder, server) = (filled(100, 1), Server::start(|_| status(422)));
+    let sidecar =
+        Sidecar::start(&folder, &consume(&server, &format!("{BATCH} --admin 127.0.0.1:0")));
+    assert!(sidecar.wait_for("circuit breaker").contains("remove --http-batch"));
+    assert!(!sidecar.is("ready"));
+    sidecar.stop();
+    assert!(parked_keys(&folder).len() <= 10);
+    to_end(&folder, &server, BATCH).ok();
+    assert_eq!(parked_keys(&folder).len(), 100);
+}
+
+#[test]
+fn keep_newest_sends_only_the_last_waiting_record_of_a_key() {
+    let (folder, server) = (filled(1, 50), Server::start(done));
+    folder.write("newest.toml", "keep_newest = true");
+    to_end(&folder, &server, &format!("{BATCH} --config newest.toml")).ok();
+    let sent = Vec::from_iter(server.requests().iter().flat_map(events));
+    assert!(sent.len() < 10 && sent[sent.len() - 1]["data"] == json!([49]), "{sent:?}");
+}
+
+#[test]
+fn the_settings_that_keep_batches_small_are_named() {
+    let options = "--http-batch 100 --http-batch-bytes 2000 --concurrency 64";
+    let ended = to_end(&filled(100, 1), &Server::start(done), options);
+    for cause in ["--http-batch-bytes limits calls", "64 keys instead of 100"] {
+        assert_eq!(ended.err.matches(cause).count(), 1, "{ended:?}");
+    }
+}

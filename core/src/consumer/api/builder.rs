@@ -263,7 +263,8 @@ impl ConsumerBuilder {
     /// `Ok` finishes **all** records of the turn, so the handler must process all of
     /// [`Turn::records`](crate::Turn::records); [`Turn::payload`](crate::Turn::payload) and similar accessors refer only to the first. Use
     /// [`Failure::after_first`](crate::Failure::after_first) to report partial success; the
-    /// remaining records stay in order.
+    /// remaining records stay in order. After any other failure, the group's turns are halved until one record fails
+    /// alone, and only that spends attempts. So a handler without `after_first` must be atomic or idempotent.
     ///
     /// ```
     /// # use procession_core::*;

@@ -8,6 +8,7 @@ use super::handle::Handle;
 use crate::Error;
 use crate::consumer::report::Warning;
 use crate::executor::{Turn, TurnId};
+use crate::failure::{BoxError, Failure};
 use crate::history::ClaimHistory;
 use crate::runtime::{Bare, Runtime};
 use crate::types::{GroupKey, LogUuid, Offset, Partition, PartitionId};
@@ -122,16 +123,44 @@ impl ExtensionHandle<'_> {
         self.0.engine()?.options().tenant.as_ref()?.tenant_of(turn.group()).ok()
     }
 
-    /// Whether the work of each running turn may begin now. It may not if the turn was paused, postponed or cancelled
-    /// since it started, or if it `is_late` and a shutdown or a handoff waits for it.
+    /// Whether each of these running turns may go to a bulk call now. It may not if a pause, a wait, an outage or a lower
+    /// limit came after its start, or if it `is_late` and a shutdown or a handoff waits for it.
+    ///
+    /// If all may, the caller must make the call.
     #[must_use]
     pub fn may_begin(&self, turns: &[Turn], is_late: bool) -> Vec<bool> {
         let engine = self.0.engine().filter(|it| !(it.is_closed() || is_late && it.is_stopping()));
         let Some(engine) = engine else { return vec![false; turns.len()] };
-        engine.locked(|state| {
-            let may_begin = |it| state.may_start(it) && !(is_late && state.is_turn_draining(it));
-            turns.iter().map(may_begin).collect()
-        })
+        let now = engine.runtime.now();
+        engine.update(|state, effects| state.begin_call(turns, is_late, now, effects))
+    }
+
+    /// Makes a turn count as waiting until [`may_begin`](Self::may_begin) has allowed its call.
+    pub fn expect_bulks(&self) {
+        if let Some(engine) = self.0.engine() {
+            engine.locked(|state| state.running().expect_bulks());
+        }
+    }
+
+    /// Converts a handler's error as the consumer does, which can call the user's `classify`.
+    #[must_use]
+    pub fn classify(&self, error: BoxError) -> Failure {
+        let engine = self.0.engine();
+        Failure::of(error, engine.as_ref().and_then(|it| it.options().classify.as_deref()))
+    }
+
+    /// Reports [`Warning::BulkLimited`].
+    pub fn warn_bulk_limited(&self, cause: String) {
+        if let Some(engine) = self.0.engine() {
+            engine.warn(&Warning::BulkLimited { cause });
+        }
+    }
+
+    /// Reports [`Warning::BulkFailed`].
+    pub fn warn_bulk_failed(&self, error: String) {
+        if let Some(engine) = self.0.engine() {
+            engine.warn(&Warning::BulkFailed { error });
+        }
     }
 
     /// Reports an outage with this cause in the health and the status, or ends that report.

@@ -17,6 +17,8 @@ use crate::sync::atomic::Ordering;
 const POSTPONE_MIN: Duration = Duration::from_millis(1);
 /// The delay often comes from a server that is not the user's, and holds back progress and retention.
 const POSTPONE_TENANT_MAX: Duration = Duration::from_secs(3_600);
+/// One record that is not due for an hour can delay a bulk, which must not stop its tenant for that long.
+const BULK_HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// A worker hands in its ended turns, and takes up to `room` new ones.
@@ -94,7 +96,18 @@ impl Engine {
         if let Some(span) = &running.span {
             span::record_failure(span, failure.1, &error);
         }
+        let is_outage = failure.0.is_unavailable() && self.options().circuit_breaker.is_some();
+        if running.is_any_suspect(&failure.0) && !is_outage {
+            self.locked(|state| state.shorten_turns(running, &failure.0));
+        }
         match self.blame(running, &failure, &error, now) {
+            Blame::Record if running.is_any_suspect(&failure.0) => {
+                let back_off = failure.0.delay().or_else(|| self.options().retry.delay(1, random));
+                let delay =
+                    back_off.filter(|_| failure.1 != TurnEnd::Permanent).unwrap_or_default();
+                self.log_retry(running, running.offset, running.attempt, &error);
+                return running.excused(&failure.0.retry_after(delay), failure.1, now);
+            }
             Blame::Record => {}
             Blame::Outage => return running.excused(&failure.0, failure.1, now),
             Blame::Undecided(delay) => {
@@ -135,18 +148,34 @@ impl Engine {
             (self.runtime.now(), failure.delay().unwrap_or_default().max(POSTPONE_MIN));
         if failure.postpones_tenant() {
             delay = delay.min(POSTPONE_TENANT_MAX);
+            self.postpone_tenant(running.id, later(now, delay), now);
+        } else if failure.holds_tenant() {
+            self.postpone_tenant(running.id, later(now, delay.min(BULK_HOLD_MAX)), now);
+        }
+        if failure.is_with_bulk() {
+            let failure = failure.retry_after(delay);
+            let ended = running.excused(&failure, TurnEnd::Postponed, now);
+            let (is_timeout, reason) = (failure.is_timeout(), failure.into_inner().to_string());
             self.update(|state, effects| {
-                state.note_wait(running.id, later(now, delay), now, effects);
+                if is_timeout {
+                    state.note_timeout(running.id, now, effects);
+                }
+                state.postponed_with_bulk(running, reason);
             });
-            if self.locked(|state| state.postpone_tenant(running.id, later(now, delay), now)) {
-                self.notify_cancelled();
-            }
+            return ended;
         }
         let offset = running.offset_of(running.records_done(&failure));
         let reason = failure.postponed_for();
         let restarts_at = (!failure.postpones_tenant()).then(|| later(now, delay));
         self.locked(|state| state.postponed(running, offset, restarts_at, reason));
         running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
+    }
+
+    fn postpone_tenant(&self, turn: TurnId, until: Instant, now: Instant) {
+        self.update(|state, effects| state.note_wait(turn, until, now, effects));
+        if self.locked(|state| state.postpone_tenant(turn, until, now)) {
+            self.notify_cancelled();
+        }
     }
 
     /// Whether the circuit breaker attributes a failure to an outage.
@@ -158,7 +187,7 @@ impl Engine {
         now: Instant,
     ) -> Blame {
         let is_transient = matches!(end, TurnEnd::Transient | TurnEnd::TimedOut);
-        if !is_transient || self.options().circuit_breaker.is_none() {
+        if !is_transient || failure.is_bug() || self.options().circuit_breaker.is_none() {
             return Blame::Record;
         }
         self.update(|state, effects| state.blame(running, failure, error, now, effects))

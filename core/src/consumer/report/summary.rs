@@ -20,7 +20,7 @@ pub struct Summary {
     pub turns_cancelled: u64,
     /// Cancelled turns whose delivery was dropped unacknowledged.
     pub deliveries_abandoned: u64,
-    /// Turns that the handler [postponed](crate::Failure::postpone).
+    /// Turns that the handler [postponed](crate::Failure::postpone), or that waited again because their bulk had failed.
     pub turns_postponed: u64,
     /// Commits that the store acknowledged, one per partition and interval.
     pub commits: u64,
@@ -45,6 +45,10 @@ pub struct Summary {
     pub group_commits: u64,
     /// Shared transactions that failed. Their turns were repeated with one transaction each.
     pub group_commits_failed: u64,
+    /// The calls of a `Bulk` handler, or the requests of `--http-batch`, including repeats.
+    pub bulk_calls: u64,
+    /// The turns in those calls. Divide it by `bulk_calls` for the size that bulks reach.
+    pub bulk_turns: u64,
     /// Groups that a failed record has [blocked](crate::Policy::Block). It includes those that
     /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier, once for each partition in which
     /// they wait.

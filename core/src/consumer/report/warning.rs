@@ -377,7 +377,8 @@ pub enum Warning {
     ///
     /// With [`Retry::for_up_to`](crate::Retry::for_up_to) and [`Retry::unlimited`](crate::Retry::unlimited),
     /// it is reported after about a minute or three quarters of the time limit, whichever is sooner,
-    /// and again each time the wait has doubled.
+    /// and again each time the wait has doubled. With a circuit breaker, it is also reported when the record gets extra
+    /// retries.
     ///
     /// Remedy: Fix the cause in the error. Pause the key to keep its remaining attempts meanwhile.
     KeepsFailing {
@@ -747,6 +748,29 @@ pub enum Warning {
         /// The committed offset in the log's own store.
         next: Offset,
     },
+    /// A handler has called `payload` or `decode` on a turn with several records. These read only the first record, but a
+    /// success finishes all. Reported once.
+    ///
+    /// Remedy: Read every record with `Turn::records` or `typed`, or remove `batch`. Seek back to run the records that
+    /// the handler has missed.
+    BatchUnread,
+    /// A call for several keys, by `Bulk` or `--http-batch`, has failed as a whole. Reported at most every 30 s.
+    ///
+    /// Remedy: Fix the cause in the error. If it is a bad record, the consumer finds that by itself.
+    #[non_exhaustive]
+    BulkFailed {
+        /// The failure, with its sources.
+        error: String,
+    },
+    /// Another setting keeps the calls of `Bulk` or `--http-batch` smaller than you have asked for. Reported once for each
+    /// setting.
+    ///
+    /// Remedy: Change the setting that the warning names.
+    #[non_exhaustive]
+    BulkLimited {
+        /// The setting, and its effect.
+        cause: String,
+    },
 }
 
 impl Warning {
@@ -804,6 +828,9 @@ impl Warning {
             | Self::ConsumerDropped { .. }
             | Self::StreamNotPolled { .. }
             | Self::HandlerBlocks { .. }
+            | Self::BatchUnread
+            | Self::BulkFailed { .. }
+            | Self::BulkLimited { .. }
             | Self::EndWaits { .. }
             | Self::SettingIgnored { .. }
             | Self::NothingAssigned

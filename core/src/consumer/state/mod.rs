@@ -33,6 +33,7 @@ mod retries;
 mod rounds;
 mod running;
 mod seeks;
+mod short_turns;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;

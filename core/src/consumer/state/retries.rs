@@ -18,8 +18,14 @@ pub(super) struct Retries {
     running: HashMap<TurnId, RecordKey>,
     /// How many deliveries of a record in a row were dropped without a verdict.
     abandoned: HashMap<RecordKey, u32>,
-    /// The groups whose last turn was postponed, with the reason if there is one.
-    postponed: HashMap<Scope, Option<String>>,
+    /// The groups whose last turn was postponed.
+    postponed: HashMap<Scope, Postponed>,
+}
+
+pub(super) struct Postponed {
+    pub(super) reason: Option<String>,
+    /// Its bulk call has failed, so the handler has not postponed this record itself.
+    pub(super) is_with_bulk: bool,
 }
 
 struct Failing {
@@ -119,12 +125,12 @@ impl Retries {
         }
     }
 
-    pub(super) fn postpone(&mut self, scope: Scope, reason: Option<String>) {
-        self.postponed.insert(scope, reason);
+    pub(super) fn postpone(&mut self, scope: Scope, postponed: Postponed) {
+        self.postponed.insert(scope, postponed);
     }
 
     pub(super) fn postponed_for(&self, scope: &Scope) -> Option<&str> {
-        self.postponed.get(scope)?.as_deref()
+        self.postponed.get(scope)?.reason.as_deref()
     }
 
     pub(super) fn postponed(&self) -> impl Iterator<Item = &Scope> {
@@ -133,6 +139,10 @@ impl Retries {
 
     pub(super) fn is_postponed(&self, scope: &Scope) -> bool {
         self.postponed.contains_key(scope)
+    }
+
+    pub(super) fn is_postponed_with_bulk(&self, scope: &Scope) -> bool {
+        self.postponed.get(scope).is_some_and(|it| it.is_with_bulk)
     }
 
     /// A turn leaves the executor, so its group is not postponed.

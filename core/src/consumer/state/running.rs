@@ -5,8 +5,8 @@ use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use super::dependency::{Call, Stamp};
-use crate::consumer::report::Warning;
-use crate::executor::{Turn, TurnId};
+use crate::consumer::report::{GroupCondition, Warning};
+use crate::executor::{Scope, Turn, TurnId};
 use crate::runtime::later;
 use crate::types::{GroupKey, Offset, PartitionId};
 
@@ -26,6 +26,8 @@ pub(crate) struct RunningTurns {
     last_start: Option<Instant>,
     /// Since when a worker has been asking in vain for turns that are ready.
     held_since: Option<Instant>,
+    /// A turn runs only once a bulk call has it.
+    has_bulks: bool,
 }
 
 pub(super) struct Started {
@@ -33,6 +35,8 @@ pub(super) struct Started {
     /// Its record had not failed.
     pub(super) is_first: bool,
     stamp: Stamp,
+    /// How many turns its call has; 0 while it waits for its first bulk call.
+    call_turns: u32,
     /// An operator wants it dropped.
     is_cancelled: bool,
     partition: PartitionId,
@@ -56,6 +60,7 @@ impl RunningTurns {
             since,
             is_first,
             stamp,
+            call_turns: u32::from(!self.has_bulks),
             is_cancelled: false,
             partition,
             offset,
@@ -65,6 +70,48 @@ impl RunningTurns {
         self.turns.insert(turn.id(), started);
         self.last_start = Some(since);
         !std::mem::replace(&mut self.is_armed, true)
+    }
+
+    pub(crate) const fn expect_bulks(&mut self) {
+        self.has_bulks = true;
+    }
+
+    /// These turns share a call from now on. Returns true if the driver must set its timer.
+    pub(super) fn begin_call(&mut self, turns: &[Turn], successes: [u32; 2], now: Instant) -> bool {
+        for turn in turns {
+            if let Some(it) = self.turns.get_mut(&turn.id()) {
+                (it.since, it.call_turns, it.stamp.successes) =
+                    (now, turns.len() as u32, successes);
+            }
+        }
+        self.last_start = Some(now);
+        !std::mem::replace(&mut self.is_armed, true)
+    }
+
+    /// Under a bulk handler, the state of a group's open turn, and since when it has that.
+    pub(super) fn bulk_state(
+        &self,
+        scope: &Scope,
+        head: Offset,
+    ) -> Option<(GroupCondition, Instant)> {
+        if !self.has_bulks {
+            return None;
+        }
+        let is_its = |it: &&Started| {
+            it.partition == scope.partition && (it.offset == head || it.group == scope.key)
+        };
+        let turn = self.turns.values().find(is_its)?;
+        let state = match turn.call_turns {
+            0 => GroupCondition::WaitingForCall,
+            1 => GroupCondition::Running,
+            _ => GroupCondition::SharingCall,
+        };
+        Some((state, turn.since))
+    }
+
+    /// Whether the turn has started while the dependency was down.
+    pub(super) fn is_probe(&self, id: TurnId) -> bool {
+        self.turns.get(&id).is_some_and(|it| it.stamp.was_down)
     }
 
     /// Notes whether a worker has asked in vain for turns that are ready.
@@ -119,7 +166,7 @@ impl RunningTurns {
     /// next turn wakes the driver.
     pub(crate) fn check(&mut self, now: Instant) -> (Vec<Warning>, Option<Instant>) {
         let (mut slow, young): (Vec<_>, Vec<_>) = (self.turns.values_mut())
-            .filter(|turn| !turn.is_reported)
+            .filter(|turn| !turn.is_reported && turn.call_turns > 0)
             .partition(|turn| later(turn.since, SLOW_AFTER) <= now);
         let next = young.iter().map(|turn| later(turn.since, SLOW_AFTER)).min();
         self.is_armed = next.is_some();

@@ -12,6 +12,8 @@ const STATES = {
   unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
   ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],
   running: ["Running", "accent", "Its handler is running."],
+  waiting_for_call: ["Waiting for a call", "", "Its turn waits for a bulk call, and continues by itself."],
+  sharing_call: ["Sharing a call", "accent", "Its turn shares a call with other keys. If the call hangs, set turn_timeout, so that the consumer finds the cause."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, group_interval, a commit, or a turn of an earlier owner."],
   postponed: ["Postponed", "", "A handler asked to run its first record, or its whole tenant, later. That spends no attempt, and it continues by itself."],

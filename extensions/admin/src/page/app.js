@@ -161,11 +161,12 @@ function renderTiles() {
   const [sample, stuck] = [samples.at(-1), groups.parked + groups.blocked];
   const oldest = Math.max(0, ...partitions.map((it) => it.oldest_age ?? 0));
   const budget = Math.max(usage.records / usage.records_max, usage.bytes / usage.bytes_max) || 0;
+  const perCall = counters.bulk_calls > 0 ? `, ${count(Math.round(counters.bulk_turns / counters.bulk_calls))} keys per call` : "";
   const tile = (label, value, note, tone) =>
     html("div", { class: "card" }, html("small", {}, label), html("strong", { class: tone }, value), html("small", {}, note));
   show(
     byId("tiles"),
-    tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start`),
+    tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start${perCall}`),
     tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
     tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.filter((it) => it.known).length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
     tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "key")}, ${count(groups.isolated)} isolated`),

@@ -202,8 +202,8 @@ impl<DB: Database> Applier<DB> {
             let one = self.transact(turn, clock, slice::from_ref(stored), handler);
             let result = match AssertUnwindSafe(one).catch_unwind().await {
                 Ok(result) => result,
-                // The consumer attributes a panic to the first record of the turn.
-                Err(panic) if done == 0 => resume_unwind(panic),
+                // A panic names no record.
+                Err(panic) if turn.records().len() == 1 => resume_unwind(panic),
                 Err(panic) => Err(Failure::panic(&*panic)),
             };
             result.map_err(|failure| failure.after_first(done))?;

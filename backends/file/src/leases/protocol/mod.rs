@@ -29,6 +29,8 @@ const ERROR_CHARS_MAX: usize = 4096;
 const POSTPONED: &str = "procession: the worker postponed the turn";
 /// The same for a postponed tenant.
 const TENANT_POSTPONED: &str = "procession: the worker postponed the tenant";
+/// A count of 0 done records names the first record as the cause only if the error ends with this text.
+const AT_FIRST_RECORD: &str = " (at the first record of the turn)";
 /// A worker's name is truncated to this.
 pub(super) const NAME_CHARS_MAX: usize = 100;
 
@@ -93,7 +95,10 @@ impl Outcome {
             _ => FailureKind::Transient,
         };
         let sources = std::iter::successors(failure.source(), |error| (*error).source());
-        let error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+        let mut error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+        if failure.names_record() && failure.records_done() == 0 {
+            error.push_str(AT_FIRST_RECORD);
+        }
         let postponed = if failure.postpones_tenant() { TENANT_POSTPONED } else { POSTPONED };
         let error = if failure.is_postponed() { postponed.to_owned() } else { error };
         Self::Failed { kind, records_done: failure.records_done(), delay: failure.delay(), error }
@@ -115,6 +120,8 @@ impl From<Outcome> for LeaseEnd {
             Outcome::Released => Self::Released,
             Outcome::Panicked { message } => Self::Panicked(message),
             Outcome::Failed { kind, records_done, delay, error } => {
+                let names_record = records_done > 0 || error.ends_with(AT_FIRST_RECORD);
+                let error = error.strip_suffix(AT_FIRST_RECORD).unwrap_or(&error);
                 let failure = match kind {
                     FailureKind::Transient => Failure::transient(error),
                     FailureKind::Unavailable if error == POSTPONED => {
@@ -128,7 +135,11 @@ impl From<Outcome> for LeaseEnd {
                     FailureKind::Corrupt => Failure::corrupt(error),
                 };
                 let failure = delay.into_iter().fold(failure, Failure::retry_after);
-                Self::Returned(Err(failure.after_first(records_done)))
+                Self::Returned(Err(if names_record {
+                    failure.after_first(records_done)
+                } else {
+                    failure
+                }))
             }
         }
     }

@@ -42,6 +42,7 @@ fn failures() -> [Failure; 4] {
         Failure::transient("a").retry_after(Duration::from_secs(3)),
         Failure::unavailable("b"),
         Failure::permanent("c").after_first(2),
+        Failure::permanent("c").after_first(0),
         Failure::corrupt("d"),
     ]
 }
@@ -73,8 +74,9 @@ fn a_turn_and_a_failure_keep_every_field() {
     let decoded = round_trip(&LeasedTurn(Box::new(turn()))).0;
     assert_eq!(format!("{decoded:?}"), format!("{:?}", turn()));
     assert_eq!(decoded.records(), turn().records());
-    let fields =
-        |it: &Failure| (format!("{it:?}"), it.delay(), it.records_done(), it.is_unavailable());
+    let fields = |it: &Failure| {
+        (format!("{it:?}"), it.delay(), it.records_done(), it.names_record(), it.is_unavailable())
+    };
     for failure in failures() {
         let expected = fields(&failure);
         // A wrapped failure keeps its class, as in the consumer's own process.

@@ -175,6 +175,14 @@ pub enum GroupCondition {
     ///
     /// Remedy: None. The search ends by itself.
     CrashGuard,
+    /// Under `Bulk` or `--http-batch`, its turn waits for a call.
+    ///
+    /// Remedy: None. If calls fail, `last_error` has the cause.
+    WaitingForCall,
+    /// Under `Bulk` or `--http-batch`, its turn shares a call with other keys.
+    ///
+    /// Remedy: If the call hangs, set `turn_timeout`, so that the consumer finds the record that causes it.
+    SharingCall,
 }
 
 impl GroupStatus {
@@ -250,6 +258,8 @@ impl fmt::Display for GroupCondition {
             Self::Unknown => "not found in the searched part of the log",
             Self::Ready => "waiting for a concurrency slot",
             Self::Running => "running",
+            Self::WaitingForCall => "waiting for a bulk call",
+            Self::SharingCall => "sharing a call with other keys",
             Self::BackingOff => "backing off",
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",

@@ -127,7 +127,7 @@ impl Condition {
         }
         let Some(index) = self.index_of(ticket) else { return };
         self.recent[index].1 = Outcome::Failed;
-        if failure.symptoms().is_unanswered {
+        if failure.is_unanswered() {
             self.recent[index].1 = Outcome::Unanswered;
             self.unanswered_at = self.unanswered_at.max(ticket.turn);
         }

@@ -2,7 +2,7 @@
 //!
 //! 1. Pushback lowers the limit to what the dependency has just accepted. At a timeout that no later turn has
 //!    overtaken, that is half of the successes meanwhile. At a refusal, such as a 429, it is the turns that still run.
-//!    If none does, it is the successes since the previous such refusal.
+//!    If none does, it is the successes since the previous such refusal. A refusal leaves room for one bulk.
 //! 2. Each success adds one, which doubles the limit per round. During a *hold*, it stays under a ceiling: the limit
 //!    that began the hold, less one for each further refusal. A turn that is far from its timeout ignores the ceiling.
 //! 3. A hold lasts twice as long as the timeout or the refusal's wait. Whenever pushback returns, the next hold is four
@@ -141,14 +141,14 @@ impl Limit {
     }
 
     /// Call this after [`ended`](Self::ended).
-    pub(super) fn refused(&mut self, wait: Duration, now: Instant) {
-        self.lower(self.running.max(1), Pushback::Refusal(wait), now);
+    pub(super) fn refused(&mut self, wait: Duration, bulk_turns: usize, now: Instant) {
+        self.lower(self.running.max(bulk_turns).max(1), Pushback::Refusal(wait), now);
         let Some(it) = &mut self.lowered else { return };
         it.ceiling = it.turns.max(it.ceiling - 1);
         if self.running == 0 {
             // The dependency limits the rate, and not the concurrency, so a hold would not help.
             let accepted = self.successes.wrapping_sub(it.quota_from) as usize;
-            (it.turns, it.quota_from) = (accepted.max(1), self.successes);
+            (it.turns, it.quota_from) = (accepted.max(bulk_turns).max(1), self.successes);
             (it.hold, it.hold_until) = (0, now);
         }
     }
@@ -205,7 +205,7 @@ mod tests {
     fn refuse(limit: &mut Limit, count: usize, now: Instant) -> Option<usize> {
         for _ in 0..count {
             limit.ended(false);
-            limit.refused(SECOND, now);
+            limit.refused(SECOND, 1, now);
         }
         limit.places()
     }

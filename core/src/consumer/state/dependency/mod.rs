@@ -1,7 +1,8 @@
 //! Follows the service that the handler calls: its [`Condition`] and its [`Limit`], for the consumer and for each tenant.
 //!
 //! A failed last attempt goes to the policy if both conditions are up, and were when the turn started. Otherwise it is
-//! repeated: without limit while one is down, and for [`PATIENCE`] while one is degraded.
+//! repeated: without limit while one is down, and for [`PATIENCE`] while one is degraded or other turns have left
+//! the record no room.
 //!
 //! The consumer's condition treats a tenant like a key. It ignores a tenant that is failing while others succeed.
 
@@ -53,6 +54,8 @@ pub(super) struct Dependency {
     last_timeout: Option<(u64, Instant)>,
     /// How long the last turn ran that timed out, or whose record had done so.
     timed_out_took: Duration,
+    /// The most turns that have shared a call.
+    bulk_turns: usize,
     /// The number of entries at which old ones are removed.
     prune_at: usize,
 }
@@ -95,8 +98,10 @@ struct Failing {
 pub(super) struct Stamp {
     /// `None` once the turn's result is counted.
     tickets: Option<[Ticket; 2]>,
-    successes: [u32; 2],
+    pub(super) successes: [u32; 2],
     was_up: bool,
+    /// Only for its tenant, if it has one.
+    pub(super) was_down: bool,
     has_timed_out: bool,
     /// The wait that its handler has asked for.
     refusal: Option<Duration>,
@@ -178,6 +183,7 @@ impl Dependency {
         let (is_first, is_apart) = (record.is_none() && !is_redriven, self.is_apart(tenant, now));
         let mut stamp = Stamp {
             was_up: self.state(None).max(self.state(tenant)) == State::Up,
+            was_down: self.is_down(tenant),
             has_timed_out: record.is_some_and(|it| it.has_timed_out),
             ..Stamp::default()
         };
@@ -245,7 +251,7 @@ impl Dependency {
             record.degraded += now.saturating_duration_since(later(record.failed_at, stood_still));
         }
         (record.news, record.failed_at) = (news, now);
-        record.has_timed_out = failed.failure.symptoms().is_timeout;
+        record.has_timed_out = failed.failure.is_timeout();
         let is_judged = failed.is_last_attempt && !self.is_down(tenant);
         let repeat = is_judged.then(|| self.repeat(failed, &mut record, call, now)).flatten();
         self.callers(tenant).for_each(|it| it.failing += 1);
@@ -265,10 +271,11 @@ impl Dependency {
                 caller.condition.ignore(ticket);
             }
         }
+        let bulk_turns = self.bulk_turns;
         if let Some(wait) = call.stamp.refusal
             && let Some(caller) = self.callers(call.tenant).last()
         {
-            caller.limit.refused(wait, now);
+            caller.limit.refused(wait, bulk_turns, now);
         }
     }
 
@@ -312,7 +319,7 @@ impl Dependency {
     /// Applies the rule at the top of this module to a failed last attempt.
     fn repeat(
         &self,
-        Failed { group, oldest_other, .. }: Failed<'_>,
+        failed @ Failed { group, oldest_other, .. }: Failed<'_>,
         record: &mut Failing,
         call: &Call<'_>,
         now: Instant,
@@ -326,23 +333,14 @@ impl Dependency {
             record.degraded = Duration::ZERO;
         }
         let state = self.state(None).max(self.state(call.tenant));
-        // At the end of a backlog, only retries are left to overload a service.
-        let is_overloaded =
-            |it: &Caller| it.limit.places().is_some() && !it.limit.is_overtaken(call.since, now);
-        let was_queued =
-            record.has_timed_out && (is_overloaded(own) || is_overloaded(&self.consumer));
-        // Slow turns may have filled the service during all of this record's attempts.
-        let is_busy = oldest_other.is_some_and(|it| it <= record.since)
-            && !self.consumer.has_succeeded_since(record.since);
         let is_at_end = self.until_end
             && self.failed_since_news > self.records.len()
             && oldest_other.is_none_or(|it| it >= call.since);
-        // The timeout of a first attempt is part of the state already.
-        let is_first_timeout = record.has_timed_out && record.since == now;
-        let is_crowded_out = (was_queued || is_busy) && !is_first_timeout;
         let waits = match state {
             State::Down => true,
-            State::Up if call.stamp.was_up && !is_crowded_out => false,
+            State::Up if call.stamp.was_up && !self.is_crowded_out(failed, record, call, now) => {
+                false
+            }
             State::Up | State::Degraded => record.degraded < PATIENCE && !is_at_end,
         };
         let waited = now.saturating_duration_since(*record.waits_since.get_or_insert(now));
@@ -358,6 +356,26 @@ impl Dependency {
         let delay = delay.clamp(REPEAT_AFTER[0], REPEAT_AFTER[1]);
         // Without jitter, records that have overloaded a small service together would do so again.
         Some(delay.mul_f64(1.0 - fastrand::Rng::with_seed(group ^ self.news).f64() / 2.0))
+    }
+
+    /// Whether other turns may have filled the service. The conditions miss that, because they ignore retries.
+    fn is_crowded_out(
+        &self,
+        failed: Failed<'_>,
+        record: &Failing,
+        call: &Call<'_>,
+        now: Instant,
+    ) -> bool {
+        if record.has_timed_out && record.since == now {
+            // The conditions have counted this timeout, which was a first attempt.
+            return false;
+        }
+        let has_queue =
+            |it: &Caller| it.limit.places().is_some() && !it.limit.is_overtaken(call.since, now);
+        let was_queued = record.has_timed_out
+            && [None, call.tenant].into_iter().filter_map(|it| self.caller(it)).any(has_queue);
+        let do_older_turns_run = failed.oldest_other.is_some_and(|it| it <= record.since);
+        was_queued || do_older_turns_run && !self.consumer.has_succeeded_since(record.since)
     }
 
     fn state(&self, tenant: Option<&GroupKey>) -> State {

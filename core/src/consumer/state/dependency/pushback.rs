@@ -14,6 +14,22 @@ impl Dependency {
         self.caller(tenant)?.limit.places()
     }
 
+    /// Whether more turns are open than the limit of the consumer or of the tenant allows now.
+    pub(in crate::consumer::state) fn is_over_limit(&self, tenant: Option<&GroupKey>) -> bool {
+        let mut callers = [None, tenant].into_iter().filter_map(|it| self.caller(it));
+        callers.any(|it| it.limit.places().is_some_and(|places| it.limit.running() > places))
+    }
+
+    /// So many `turns` begin a bulk call. Returns the counts of successes for their [`Stamp`](super::Stamp)s.
+    pub(in crate::consumer::state) fn begin_call(
+        &mut self,
+        turns: usize,
+        tenant: Option<&GroupKey>,
+    ) -> [u32; 2] {
+        self.bulk_turns = self.bulk_turns.max(turns);
+        [None, tenant].map(|it| self.caller(it).map_or(0, |it| it.limit.successes()))
+    }
+
     /// How long a group must wait, because the records that have timed out have their share of the places.
     pub(in crate::consumer::state) fn delay(
         &self,

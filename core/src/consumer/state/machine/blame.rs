@@ -31,6 +31,16 @@ impl State {
         let attempt = if offset == running.offset { running.attempt } else { 1 };
         let (record, tenant) = ((running.claim, offset), self.tenant_of_turn(running.id));
         self.update_retry_clock(running.id, record, now);
+        if running.is_any_suspect(failure)
+            && !failure.is_unavailable()
+            && !self.dependency.is_down(tenant.as_ref())
+        {
+            // Otherwise the search for one bad record would look like many failures.
+            if failure.is_timeout() {
+                self.note_timeout(running.id, now, effects);
+            }
+            return Blame::Record;
+        }
         let (options, tenant) = (&self.config.options, tenant.as_ref());
         let is_last_attempt = attempt >= options.retry.attempts_max()
             || options
@@ -49,7 +59,7 @@ impl State {
             self.dependency.ended(&mut call, now);
             *call.stamp = self.dependency.started(None, tenant, running.id.is_redrive(), now);
         }
-        if failure.symptoms().is_timeout {
+        if failure.is_timeout() {
             let lowered = self.dependency.timed_out(&call, now);
             effects.warnings.extend(lowered.map(|turns| Warning::Overloaded { turns }));
         }

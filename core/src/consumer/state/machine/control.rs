@@ -85,10 +85,11 @@ impl State {
             turn = turn.without_payloads();
         }
         self.waits.keep(&turn, wait);
+        let scope = turn.scope();
         let has_run = turn.attempt() > 1
             || turn.is_redriven()
-            || self.retries.is_postponed(&turn.scope())
-            || self.dependency.has_failed(hash_of(&turn));
+            || self.retries.is_postponed(&scope) && !self.retries.is_postponed_with_bulk(&scope)
+            || self.dependency.has_failures() && self.dependency.has_failed(hash_of(&turn));
         self.admission.defer(turn, wait, has_run);
         None
     }

@@ -2,6 +2,7 @@
 //! components only through their methods.
 
 mod barriers;
+mod batches;
 mod blame;
 mod commits;
 mod control;
@@ -38,6 +39,7 @@ pub(crate) use seeks::Remaining;
 pub(crate) use status::{Now, TOP_GROUPS};
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use self::commits::CommitFuture;
@@ -65,6 +67,7 @@ use super::retries::Retries;
 use super::rounds::Rounds;
 use super::running::RunningTurns;
 use super::seeks::Seeks;
+use super::short_turns::ShortTurns;
 use super::suspect_lease::SuspectLease;
 #[cfg(feature = "metrics")]
 use super::timings::Timings;
@@ -95,6 +98,9 @@ pub(crate) struct State {
     waits: Waits,
     failed_groups: FailedGroups,
     hidden: Hidden,
+    short_turns: ShortTurns,
+    /// A handler sets it by reading the first payload of a batch. `None` once that is reported.
+    reads_only_head: Option<Arc<AtomicBool>>,
     delay: Option<Delay>,
     barriers: Barriers,
     retries: Retries,
@@ -179,6 +185,8 @@ impl State {
             waits: Waits::default(),
             failed_groups: FailedGroups::default(),
             hidden: Hidden::default(),
+            short_turns: ShortTurns::default(),
+            reads_only_head: Some(Arc::default()),
             delay: None,
             barriers: Barriers::default(),
             retries: Retries::default(),

@@ -128,7 +128,9 @@ impl State {
         let awaited = self.windows.stalled().take(TOP_GROUPS).cloned();
         let mut slowest = describe(overview.slowest);
         // The executor also lists kept turns.
-        slowest.retain(|group| group.state == GroupCondition::Running);
+        slowest.retain(|group| {
+            matches!(group.state, GroupCondition::Running | GroupCondition::SharingCall)
+        });
         Status {
             subscription: self.config.subscription.to_string(),
             member: self.config.member().to_owned(),
@@ -229,12 +231,19 @@ impl State {
                 status.barrier = Some(barrier);
             }
             let time = self.executor.extended().and_then(|executor| executor.head_time(scope));
-            status.state = explain.state.into();
             status.due_in = match explain.state {
                 GroupState::Postponed { until } => Some(until.saturating_duration_since(now)),
                 _ => time.and_then(|time| self.due_in(scope.partition, explain.head, time, now)),
             };
-            status.state_age = Some(now.saturating_duration_since(explain.since));
+            let in_bulk = match explain.state {
+                GroupState::Running => self.running.bulk_state(scope, explain.head),
+                GroupState::Postponed { .. } if self.retries.is_postponed_with_bulk(scope) => {
+                    Some((GroupCondition::WaitingForCall, explain.since))
+                }
+                _ => None,
+            };
+            let (state, since) = in_bulk.unwrap_or_else(|| (explain.state.into(), explain.since));
+            (status.state, status.state_age) = (state, Some(now.saturating_duration_since(since)));
             status.head = Some(HeadRecord {
                 offset: explain.head,
                 age: time.map(|time| wall.since(time)),

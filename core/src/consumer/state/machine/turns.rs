@@ -9,7 +9,7 @@ use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
 use crate::consumer::state::dependency::Stopped;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::retries::Retries;
+use crate::consumer::state::retries::{Postponed, Retries};
 use crate::executor::{Completed, ExtendedExecutor, Next, Scope, Turn, TurnId, Verdict};
 use crate::observe::TurnEnd;
 use crate::types::{Claim, GroupKey, Offset};
@@ -35,7 +35,7 @@ impl State {
             if let Some(outputs) = &mut self.outputs {
                 started.iter_mut().for_each(|turn| outputs.open(turn));
             }
-            for turn in started {
+            for turn in &mut *started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
                 #[cfg(feature = "metrics")]
                 if let Some(timings) = self.timings() {
@@ -52,6 +52,7 @@ impl State {
                 && self.admission.postponed_until().is_none()
                 && self.has_startable_turns();
         }
+        self.watch_batches(started, effects);
         self.running.set_held(is_held, now);
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
         idle
@@ -120,7 +121,9 @@ impl State {
                     self.retries.turn_taken(&turn);
                     self.failed_groups.turn_taken(&turn);
                     self.waits.turn_taken(&turn);
-                    self.dependency.forget(hash_of(&turn));
+                    if self.dependency.has_failures() {
+                        self.dependency.forget(hash_of(&turn));
+                    }
                     self.no_success.diverted(now);
                     self.divert(turn, now, effects);
                 }
@@ -147,6 +150,7 @@ impl State {
     fn starts_unchecked(&self, turn: &Turn) -> bool {
         !turn.is_redriven()
             && self.barriers.is_empty()
+            && self.short_turns.is_empty()
             && !self.admission.may_defer()
             && !self.dependency.has_failures()
             && self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle())
@@ -174,6 +178,7 @@ impl State {
         if self.waits_for_tenant(&turn, now) {
             return None;
         }
+        let turn = self.pass_short_turns(turn);
         // The steps above can shorten the turn, which changes its newest record.
         let turn = self.hide_records(turn);
         // The crash guard is last, so that it marks only records that are about to run.
@@ -341,10 +346,20 @@ impl State {
                 self.retries.restart_one((running.claim, offset), at);
             }
             self.failed_groups.remove_waiting(&scope);
-            self.retries.postpone(scope, reason);
+            self.retries.postpone(scope, Postponed { reason, is_with_bulk: false });
             if let Some(executor) = self.executor.extended_mut() {
                 executor.tenant_turn_postponed(running.id);
             }
+        }
+    }
+
+    /// The turn's bulk call has failed, which says nothing about its record.
+    pub(crate) fn postponed_with_bulk(&mut self, running: &Running, reason: String) {
+        if self.assignment.owns(running.claim) {
+            let key = running.group.as_ref().map(GroupKey::detached);
+            let postponed =
+                Postponed { reason: Some(reason).filter(|it| !it.is_empty()), is_with_bulk: true };
+            self.retries.postpone(Scope { partition: running.claim.partition, key }, postponed);
         }
     }
 

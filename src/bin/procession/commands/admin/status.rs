@@ -16,6 +16,7 @@ use crate::output::{Output, json};
 
 /// A turn that has run for less is not listed.
 const LONG_TURN_SECONDS: f64 = 2.0;
+const LONG_CALL_SECONDS: f64 = 30.0;
 const KEYS_MAX: usize = 10;
 
 /// Shows every consumer of the process, unless one is selected.
@@ -90,6 +91,11 @@ fn summary(view: &Value) -> String {
     lines.extend(items(&view["slowdowns"]).iter().map(|it| format!("slowed: {}", text(it))));
     if let Some(turns) = view["usage"]["turns_max"].as_u64() {
         lines.push(format!("concurrency: {turns}"));
+    }
+    let [calls, turns] =
+        ["bulk_calls", "bulk_turns"].map(|it| view["counters"][it].as_f64().unwrap_or_default());
+    if calls > 0.0 {
+        lines.push(format!("batches: {calls} calls, with {:.1} keys on average", turns / calls));
     }
     for (label, field) in [("warning", "warning"), ("circuit breaker", "circuit_error")] {
         if view[field].is_string() {
@@ -230,6 +236,8 @@ fn keys(server: &Server, view: &Value) -> String {
         "running" => {
             it["state_age"].as_f64() >= Some(LONG_TURN_SECONDS) || it["attempts"].as_u64() > Some(1)
         }
+        "sharing_call" => it["state_age"].as_f64() >= Some(LONG_CALL_SECONDS),
+        "waiting_for_call" => it["last_error"].is_string(),
         "idle" | "ready" | "waiting" | "not_fetched" | "tenant_limit" => false,
         // Only a record from the future is this young in memory.
         "delayed" => it["head"]["age"].as_f64() == Some(0.0),

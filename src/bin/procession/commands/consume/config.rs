@@ -18,11 +18,12 @@ use crate::text_file;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The keys of [`Config`] that `ConsumerSettings` must not get. The handlers apply `turn_timeout` themselves, to end a
 /// command and to send the deadline of a request.
-const OWN_KEYS: [&str; 20] = [
+const OWN_KEYS: [&str; 21] = [
     "absent_key",
     "allow_split_groups",
     "concurrency",
     "controls",
+    "keep_newest",
     "key_format",
     "on_exhausted",
     "on_permanent",
@@ -70,6 +71,7 @@ pub(super) struct Config {
     pub(super) order: OrderName,
     pub(super) absent_key: Option<AbsentKeyName>,
     pub(super) allow_split_groups: bool,
+    pub(super) keep_newest: bool,
     pub(super) park_when_full: Option<Location>,
     pub(super) progress_bytes_max: Option<usize>,
 }

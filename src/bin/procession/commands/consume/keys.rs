@@ -26,6 +26,8 @@ pub(super) fn check(config: &Config) -> Result<(), &'static str> {
         )
     } else if count == 0 && config.absent_key == Some(AbsentKeyName::Fail) {
         Err("`absent_key = \"fail\"` needs `ordering_key`, `ordering_payload` or `ordering_header`")
+    } else if config.keep_newest && config.order == OrderName::Partition {
+        Err("`keep_newest` needs `order = \"key\"`")
     } else {
         Ok(())
     }
@@ -55,6 +57,9 @@ pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBu
         OrderName::Key => builder,
         OrderName::Partition => builder.order(Order::PerPartition),
     };
+    if config.keep_newest {
+        builder = builder.keep_newest();
+    }
     if config.allow_split_groups {
         builder = builder.allow_split_groups();
     }

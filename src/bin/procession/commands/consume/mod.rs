@@ -57,6 +57,7 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
             names_logs: sources::are_several(&args),
         },
         threads: settings::workers(&config),
+        until_end: args.until_end,
     })?;
     if push.is_some() || args.log_format == LogFormat::Json {
         logging::log_as_service();

@@ -21,6 +21,7 @@ use super::crashes::CRASHES_MAX;
 use super::credentials::Credentials;
 use super::event::Events;
 use super::pool::Pool;
+use super::refusals::Refusals;
 use super::response::{self, Answer, Meaning};
 use super::service::Service;
 use super::statuses::Statuses;
@@ -47,6 +48,8 @@ pub(crate) struct Endpoint {
     serial: AtomicU64,
     /// Whether any request has succeeded, which proves that the URL is right.
     has_accepted: AtomicBool,
+    /// `None` under --until-end, which must end even if every record is bad.
+    refusals: Option<Refusals>,
     has_warned_of_202: AtomicBool,
     cut_off: Throttle,
     waits: Throttle,
@@ -61,6 +64,7 @@ impl Endpoint {
         credentials: Credentials,
         timeout: Option<Duration>,
         subscription: &str,
+        until_end: bool,
     ) -> Result<Self, CliError> {
         // An address that does not answer is an outage, so that must be known before the request times out.
         let connect_within = timeout.map_or(CONNECT_WITHIN, |it| CONNECT_WITHIN.min(it / 2));
@@ -75,6 +79,7 @@ impl Endpoint {
             timeout,
             serial: AtomicU64::new(1),
             has_accepted: AtomicBool::new(false),
+            refusals: (!until_end).then(Refusals::default),
             has_warned_of_202: AtomicBool::new(false),
             cut_off: Throttle::default(),
             waits: Throttle::default(),
@@ -126,8 +131,9 @@ impl Endpoint {
         let id = format!("batch-{}-{}-{serial}", first.record_id(), first.epoch().get());
         let (request, started) =
             (self.request(batch::headers(), batch.finish(), id), Instant::now());
-        let answer = self.call(request, Sent { first, others: sent.len() - 1 }, started).await?;
-        let statuses = self.judge_batch(&answer, first, started)?;
+        let records = Sent { first, others: sent.len() - 1 };
+        let answer = self.call(request, records, started).await?;
+        let statuses = self.judge_batch(&answer, records, started)?;
         self.warn_of_early_success(&answer, first);
         for (turn, result) in sent {
             *result = match statuses.get(&turn.record_id().to_string()) {
@@ -141,7 +147,7 @@ impl Endpoint {
         Ok(results)
     }
 
-    /// A batch counts as its first record for crashes. Its records go alone after it has failed.
+    /// A batch counts as its first record for crashes. `Bulk` splits one that keeps getting no answer.
     async fn call(
         &self,
         request: Request<Full<Bytes>>,
@@ -232,7 +238,7 @@ impl Endpoint {
     fn judge_batch(
         &self,
         answer: &Answer,
-        first: &Turn,
+        Sent { first, others }: Sent<'_>,
         started: Instant,
     ) -> Result<batch::Answers, Failure> {
         if answer.status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
@@ -251,10 +257,17 @@ impl Endpoint {
             if is_misconfigured { self.unavailable(cause) } else { Failure::transient(cause) }
         })?;
         if !self.has_accepted.load(Relaxed) && Meaning::of(answer, false) == Meaning::Permanent {
-            return Err(Failure::permanent(format!(
+            let cause = format!(
                 "{}; no batch has succeeded yet: if the endpoint takes only single events, remove --http-batch",
                 self.describe(answer)
-            )));
+            );
+            let refusals = self.refusals.as_ref().filter(|_| others == 0 && !first.is_redriven());
+            let is_too_many = refusals.is_some_and(|it| it.is_one_too_many(started));
+            return Err(if is_too_many {
+                self.unavailable(cause)
+            } else {
+                Failure::permanent(cause)
+            });
         }
         self.judge(answer, first, started).map(|()| statuses.unwrap_or_default())
     }

@@ -8,6 +8,7 @@ mod endpoint;
 pub(super) mod epochs;
 mod event;
 mod pool;
+mod refusals;
 mod response;
 mod rotation;
 mod service;
@@ -43,7 +44,7 @@ pub(super) struct HttpArgs {
     /// Send the records of up to N keys in each request, as a CloudEvents batch
     ///
     /// The endpoint must list every record in its answer: {"statuses": [{"recordid": "…", "status": 200}]}.
-    /// A batch that fails is halved until single records do. --concurrency defaults to 8 times N.
+    /// A batch that fails is split until single records do. --concurrency defaults to 8 times N.
     #[arg(long, value_name = "N", requires = "http", conflicts_with = "exec", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     http_batch: Option<u16>,
     /// The approximate limit for the body of a batch; a larger record goes alone
@@ -60,21 +61,24 @@ pub(super) struct HttpSettings<'a> {
     pub(super) timeout: Option<Duration>,
     pub(super) events: EventSettings,
     pub(super) threads: usize,
+    pub(super) until_end: bool,
 }
 
 impl HttpArgs {
     /// `None` without `--http`. Does not connect.
     pub(super) fn open(&self, settings: HttpSettings<'_>) -> Result<Option<Push>, CliError> {
         let Some(url) = self.http.clone() else { return Ok(None) };
-        let HttpSettings { subscription, timeout, events, threads } = settings;
+        let HttpSettings { subscription, timeout, events, threads, until_end } = settings;
         let credentials = Credentials::read(&self.credentials)?;
         let name_bytes = subscription.len();
         let bulk = self.http_batch.map(|records| {
             let size_of = move |turn: &_| batch::size_of(turn, name_bytes);
-            Bulk::new(records.into()).bytes_max(self.http_batch_bytes.get(), size_of)
+            Bulk::new(records.into())
+                .bytes_max(self.http_batch_bytes.get(), size_of)
+                .for_http(timeout)
         });
         let events = Events::new(subscription, events);
-        let endpoint = Endpoint::new(url, events, credentials, timeout, subscription)?;
+        let endpoint = Endpoint::new(url, events, credentials, timeout, subscription, until_end)?;
         let threads =
             Threads::start(threads).map_err(|e| format!("cannot start the HTTP client: {e}"))?;
         Ok(Some(Push { threads, endpoint: Arc::new(endpoint), bulk }))

@@ -1,0 +1,91 @@
+//! Handles turns of several records, and turns that share a call of a bulk handler.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::attempt::Running;
+use crate::consumer::report::Warning;
+use crate::consumer::state::effects::Effects;
+use crate::consumer::state::short_turns::FailedBatch;
+use crate::executor::{Order, Scope, Turn, TurnId};
+use crate::failure::Failure;
+use crate::types::{GroupKey, PartitionId};
+
+impl State {
+    /// A turn of several records has failed, and the failure names none of them.
+    pub(crate) fn shorten_turns(&mut self, running: &Running, failure: &Failure) {
+        let Some(&last) = running.rest.last() else { return };
+        let (claim, records) = (running.claim, running.rest.len() + 1);
+        let batch = FailedBatch { claim, last, records, is_timeout: failure.is_timeout() };
+        let scope =
+            self.batch_scope(claim.partition, running.group.as_ref().map(GroupKey::detached));
+        self.short_turns.shorten(scope, batch, |it| self.executor.explain(it).is_some());
+    }
+
+    /// Returns the part of the turn that may run after such a failure.
+    pub(super) fn pass_short_turns(&mut self, turn: Turn) -> Turn {
+        if self.short_turns.is_empty() {
+            return turn;
+        }
+        let scope = self.batch_scope(turn.partition(), turn.group().cloned());
+        match self.short_turns.records_max(&scope, turn.claim(), turn.offset()) {
+            Some(count) => turn.into_first(count),
+            None => turn,
+        }
+    }
+
+    /// Warns once if a handler has treated a batch like a single record, and watches the `started` turns for that.
+    #[inline]
+    pub(super) fn watch_batches(&mut self, started: &mut [Turn], effects: &mut Effects) {
+        let Some(flag) = &self.reads_only_head else { return };
+        if flag.load(Relaxed) {
+            self.reads_only_head = None;
+            return effects.warnings.push(Warning::BatchUnread);
+        }
+        for turn in started.iter_mut().filter(|it| it.records().len() > 1) {
+            turn.report_head_reads(Arc::clone(flag));
+        }
+    }
+
+    /// Whether each of these turns of one tenant may go to a bulk handler. If all may, their call counts as started.
+    pub(crate) fn begin_call(
+        &mut self,
+        turns: &[Turn],
+        is_late: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Vec<bool> {
+        let tenant = turns.first().and_then(|it| self.tenant_of_turn(it.id()));
+        let is_over_limit = self.dependency.is_over_limit(tenant.as_ref());
+        let is_down = self.dependency.is_down(tenant.as_ref());
+        let allowed = Vec::from_iter(turns.iter().map(|turn| {
+            let is_held_back = is_over_limit
+                || is_down && !self.running.is_probe(turn.id())
+                || is_late && self.is_turn_draining(turn);
+            !is_held_back && self.may_start(turn)
+        }));
+        if allowed.iter().all(|it| *it) {
+            let successes = self.dependency.begin_call(turns.len(), tenant.as_ref());
+            effects.wake_driver |= self.running.begin_call(turns, successes, now);
+            self.summary.bulk_calls += 1;
+            self.summary.bulk_turns += turns.len() as u64;
+        }
+        allowed
+    }
+
+    /// Lowers the concurrency if this turn's timeout shows an overload.
+    pub(crate) fn note_timeout(&mut self, id: TurnId, now: Instant, effects: &mut Effects) {
+        let tenant = self.tenant_of_turn(id);
+        if let Some(turn) = self.running.get_mut(id).filter(|_| self.dependency.has_breaker()) {
+            let lowered = self.dependency.timed_out(&turn.call(tenant.as_ref()), now);
+            effects.warnings.extend(lowered.map(|turns| Warning::Overloaded { turns }));
+        }
+    }
+
+    /// Under an order per partition, a batch has several keys.
+    fn batch_scope(&self, partition: PartitionId, key: Option<GroupKey>) -> Scope {
+        Scope { partition, key: key.filter(|_| self.ordering() == Order::PerGroup) }
+    }
+}
