@@ -169,6 +169,11 @@ impl DeadLetterState {
         open.is_replaced || index.is_dropped(open.letter, &open.group)
     }
 
+    /// The same for a turn that has waited since its start. A command that is not read yet may concern it too.
+    pub(crate) fn may_be_withdrawn(&mut self, turn: &Turn) -> bool {
+        self.withdraw(turn) || self.unread.iter().any(|it| it.is_any())
+    }
+
     /// Ends a redrive turn. `None` if the turn is unknown.
     pub(crate) fn end_turn(&mut self, ended: &Ended, now: Instant) -> Option<RedriveEnd> {
         let RedriveTurn { index_id, epoch, group, letter, number, heard, is_replaced } =

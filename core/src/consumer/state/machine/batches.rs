@@ -63,7 +63,8 @@ impl State {
         let allowed = Vec::from_iter(turns.iter().map(|turn| {
             let is_held_back = is_over_limit
                 || is_down && !self.running.is_probe(turn.id())
-                || is_late && self.is_turn_draining(turn);
+                || is_late && self.is_turn_draining(turn)
+                || turn.is_redriven() && self.dead_letters.may_be_withdrawn(turn);
             !is_held_back && self.may_start(turn)
         }));
         if allowed.iter().all(|it| *it) {
