@@ -18,7 +18,7 @@ use procession_core::{Class, Failure, GroupKey, Turn};
 use slab::Slab;
 
 use super::outcome::{Results, describe, failure_of};
-use super::ramp::Ramp;
+use super::ramp::{Call, Ramp};
 use super::recovery::{Histories, History, PROBES, Recovery};
 
 /// The calls that busy lanes may have together. As many again are reserved for lanes without a call.
@@ -147,7 +147,7 @@ impl Queue {
             calls: 0,
             histories,
             delays: 0,
-            ramp: Ramp::new(limits.timeout),
+            ramp: Ramp::new(limits.turns_max, limits.timeout),
             small_bulks,
             woken,
         }
@@ -263,12 +263,15 @@ impl Queue {
     pub(super) fn finish(&mut self, id: PartId, results: Results, now: Instant) -> Option<String> {
         let mut part = self.remove_part(id);
         let (key, sent) = (part.lane.clone(), part.sent().len());
+        let call = Call { tenant: key.tenant.as_ref(), turns: sent, since: part.called_at };
+        match &results {
+            Ok(each) if each.iter().any(Result::is_ok) => self.ramp.succeeded(call, now),
+            Err(failure) if failure.postpones_tenant() => self.ramp.refused(call, now),
+            _ => {}
+        }
         let mut unreported = None;
         match results {
             Ok(each) => {
-                if each.iter().any(Result::is_ok) {
-                    self.ramp.succeeded(sent, now.saturating_duration_since(part.called_at));
-                }
                 for (ticket, result) in part.tickets.drain(..sent).zip(each) {
                     // A turn with a result of its own does not harm the others in its call.
                     self.end(ticket, result, History { has_failed: true, ..History::default() });
@@ -545,8 +548,9 @@ impl Queue {
         self.calls += 1;
         let was_open = lane.open.take_if(|it| *it == id).is_some();
         let part = &mut self.parts[id.0];
-        if part.sent().len() > self.ramp.turns_max() {
-            let rest = part.split_off(self.ramp.turns_max());
+        let turns_max = self.ramp.turns_max(key.tenant.as_ref());
+        if part.sent().len() > turns_max {
+            let rest = part.split_off(turns_max);
             let rest = self.add_part(rest);
             self.lane(key).ready.push_front(rest);
             if was_open {

@@ -78,6 +78,27 @@ fn a_backlog_uses_a_quota_for_large_bulks() {
 }
 
 #[test]
+fn a_quota_of_fewer_records_than_a_bulk_does_not_stall_it() {
+    for (refusal, records_max) in REFUSALS.into_iter().flat_map(|it| [(it, 10), (it, 50)]) {
+        let (site, used) = (Site::new(1000, 1000), Mutex::new((0, 0)));
+        let sink = move |call: &Call| {
+            let (second, used) = (call.at.as_secs(), &mut *used.lock().unwrap());
+            let records = call.keys.len() as u32 + if used.0 == second { used.1 } else { 0 };
+            if records > records_max {
+                return Err(refusal().into());
+            }
+            *used = (second, records);
+            Ok(CALL)
+        };
+        site.during(Bulk::new(100), site.guide(), sink, async |_| {
+            site.world.sleep(4000 * SECOND / records_max).await
+        });
+        println!("{:?} at {records_max} records a second", site.calls().pop().unwrap().at);
+        site.assert_done(1000);
+    }
+}
+
+#[test]
 fn bulks_are_full_again_soon_after_an_outage() {
     let failures: [fn() -> Failure; 3] = [
         || Failure::transient("500"),
