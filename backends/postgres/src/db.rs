@@ -8,7 +8,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
-use procession_sql::backend::{Running, message, on_connection, sleep, spawn};
+use procession_sql::backend::{KeptConnection, Running, message, on_connection, sleep, spawn};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
 
@@ -27,12 +27,18 @@ const LAST_EPOCH: &str = "procession_log_last_epoch";
 /// A pool, and a way to reach its runtime. Clones share both.
 #[derive(Clone)]
 pub(crate) struct Db {
-    pool: PgPool,
-    /// The application's pool, if `pool` is a dedicated connection.
-    parent: Option<PgPool>,
+    pool: Arc<PgPool>,
+    /// Set if `pool` is a dedicated connection.
+    dedicated: Option<Arc<Dedicated>>,
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// The default isolation level is above READ COMMITTED, so each statement needs an explicit transaction.
     is_strict: Arc<AtomicBool>,
+}
+
+struct Dedicated {
+    /// The application's pool.
+    parent: Arc<PgPool>,
+    connection: KeptConnection,
 }
 
 /// A statement with its parameters.
@@ -61,10 +67,10 @@ impl Failed {
 
 impl Db {
     /// Must be called on the pool's runtime.
-    pub(crate) async fn new(pool: &PgPool) -> Result<Self, Error> {
+    pub(crate) async fn new(pool: &Arc<PgPool>) -> Result<Self, Error> {
         let db = Self {
-            pool: pool.clone(),
-            parent: None,
+            pool: Arc::clone(pool),
+            dedicated: None,
             tasks: dispatcher(),
             is_strict: Arc::default(),
         };
@@ -82,19 +88,20 @@ impl Db {
     }
 
     /// One connection outside the pool's limit, with the pool's options and hooks. It is opened on first use, and
-    /// belongs to the runtime on which this is called.
+    /// belongs to the runtime on which this is called. Run one statement at a time on it.
     pub(crate) fn dedicated(&self) -> Self {
         let options = self.pool.options().clone().min_connections(0).max_connections(1);
-        let pool = options.connect_lazy_with((*self.connect_options()).clone());
-        let parent = Some(self.pool.clone());
-        Self { pool, parent, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+        let pool = Arc::new(options.connect_lazy_with((*self.connect_options()).clone()));
+        let (parent, connection) = (Arc::clone(&self.pool), KeptConnection::default());
+        let dedicated = Some(Arc::new(Dedicated { parent, connection }));
+        Self { pool, dedicated, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
     }
 
     pub(crate) fn connect_options(&self) -> Arc<PgConnectOptions> {
         self.pool.connect_options()
     }
 
-    pub(crate) const fn pool(&self) -> &PgPool {
+    pub(crate) fn pool(&self) -> &PgPool {
         &self.pool
     }
 
@@ -162,17 +169,26 @@ impl Db {
         operation: &str,
         statement: Statement,
     ) -> Result<Vec<PgRow>, Failed> {
-        if let Some(parent) = &self.parent {
+        if let Some(Dedicated { parent, .. }) = self.dedicated.as_deref() {
             // The application may have changed its password.
             self.pool.set_connect_options((*parent.connect_options()).clone());
         }
         loop {
             let (is_strict, statement) =
                 (self.is_strict.load(Ordering::Relaxed), statement.clone());
-            let result = on_connection(&self.pool, STATEMENT_TIMEOUT, move |connection| {
-                statement.fetch(connection, is_strict).boxed()
-            });
-            let (error, is_uncertain) = match result.await {
+            let (pool, limit) = (self.pool(), STATEMENT_TIMEOUT);
+            let result = match self.dedicated.as_deref() {
+                Some(Dedicated { connection, .. }) => {
+                    connection
+                        .run(pool, limit, move |it| statement.fetch(it, is_strict).boxed())
+                        .await
+                }
+                None => {
+                    on_connection(pool, limit, move |it| statement.fetch(it, is_strict).boxed())
+                        .await
+                }
+            };
+            let (error, is_uncertain) = match result {
                 Ok(Ok(rows)) => return Ok(rows),
                 // The default has changed since the log was opened.
                 Ok(Err(error)) if !is_strict && has_code(&error, WRONG_ISOLATION) => {

@@ -43,7 +43,7 @@ pub struct PostgresOptions {
 
 enum Source {
     Pool(PgPool),
-    Url(Box<sqlx::postgres::PgConnectOptions>),
+    Url(Box<url::Database>),
 }
 
 impl PostgresLog {
@@ -61,7 +61,10 @@ impl PostgresLog {
     }
 
     /// Like [`open`](Self::open), for `postgres://USER:PASSWORD@HOST/DATABASE?log=NAME`. The other parameters are those
-    /// of sqlx. The log has its own pool on a background thread, so it needs no runtime.
+    /// of sqlx. The log runs on a background thread, so it needs no runtime.
+    ///
+    /// Logs whose URLs differ only in `log` share at most six connections, of which one renews leases and one waits for
+    /// records. The parameter `max_connections`, from 3 on, changes that number; give it to the log that is opened first.
     ///
     /// # Errors
     /// Those of `open`, and [`Config`](ErrorKind::Config) for a malformed URL. No error repeats the URL.
@@ -176,8 +179,8 @@ impl PostgresOptions {
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
         let pool = match source {
-            Source::Pool(pool) => pool.clone(),
-            Source::Url(options) => url::pool(options).await?,
+            Source::Pool(pool) => Arc::new(pool.clone()),
+            Source::Url(options) => url::shared_pool(options).await?,
         };
         let db = Db::new(&pool).await?;
         match self.must_exist {

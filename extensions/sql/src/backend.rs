@@ -1,10 +1,11 @@
 //! The error classification, connection handling and tasks that `procession-postgres` shares. Not a public API.
 
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use procession_core::Error;
-use sqlx::{PgConnection, PgPool};
+use sqlx::{PgConnection, PgPool, Postgres};
 
 pub use crate::abandoned::within_or_cancel;
 pub use crate::running::Running;
@@ -28,6 +29,39 @@ pub async fn on_connection<T: 'static>(
 ) -> sqlx::Result<sqlx::Result<T>> {
     let mut session = Session::acquire(pool).await?;
     Ok(session.run_within(limit, statements).await)
+}
+
+/// Keeps a connection from one statement to the next, which saves the pool's two pings for each. It is for a pool that
+/// nothing else uses, and for callers that repeat a failed statement.
+#[derive(Debug, Default)]
+pub struct KeptConnection(Mutex<Option<(Session<Postgres>, Instant)>>);
+
+impl KeptConnection {
+    /// After this time the connection passes through its pool again, whose hooks and lifetime then apply.
+    const KEEP_FOR: Duration = Duration::from_secs(10);
+
+    /// Runs statements like [`on_connection`].
+    ///
+    /// # Errors
+    /// As that function.
+    pub async fn run<T: 'static>(
+        &self,
+        pool: &PgPool,
+        limit: Duration,
+        statements: impl for<'a> FnOnce(&'a mut PgConnection) -> BoxFuture<'a, sqlx::Result<T>> + Send,
+    ) -> sqlx::Result<sqlx::Result<T>> {
+        let slot = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = slot().take().filter(|(_, since)| since.elapsed() < Self::KEEP_FOR);
+        let (mut session, since) = match kept {
+            Some(kept) => kept,
+            None => (Session::acquire(pool).await?, Instant::now()),
+        };
+        let result = session.run_within(limit, statements).await;
+        if result.is_ok() {
+            *slot() = Some((session, since));
+        }
+        Ok(result)
+    }
 }
 
 /// Makes the server end the transaction's statements when their client is gone.

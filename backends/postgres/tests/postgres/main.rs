@@ -25,3 +25,4 @@ mod setup;
 mod sql_sends;
 mod staging;
 mod support;
+mod traffic;

@@ -1,6 +1,7 @@
-//! A loopback proxy that loses replies, and can be pointed at another server.
+//! A loopback proxy that counts traffic, delays or loses replies, and can be pointed at another server.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,7 +16,23 @@ pub(crate) struct Proxy {
 struct State {
     port: u16,
     lose_reply_to: Option<&'static [u8]>,
+    round_trip: Duration,
+    traffic: Traffic,
 }
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    /// Of all replies.
+    pub(crate) bytes: usize,
+    /// The round trips that are no pings.
+    pub(crate) requests: usize,
+    pub(crate) pings: usize,
+    /// Those that were opened.
+    pub(crate) connections: usize,
+}
+
+/// sqlx pings with a `Sync` message alone.
+const PING: &[u8] = b"S\0\0\0\x04";
 
 impl Proxy {
     pub(crate) async fn start(url: &str) -> Self {
@@ -43,14 +60,35 @@ impl Proxy {
         self.state.lock().unwrap().lose_reply_to = Some(bytes);
     }
 
+    pub(crate) fn set_round_trip(&self, time: Duration) {
+        self.state.lock().unwrap().round_trip = time;
+    }
+
+    /// Prints and returns the traffic since the last call.
+    pub(crate) fn take(&self, what: &str) -> Traffic {
+        let traffic = std::mem::take(&mut self.state.lock().unwrap().traffic);
+        println!("{what}: {traffic:?}");
+        traffic
+    }
+
     pub(crate) fn has_lost_reply(&self) -> bool {
         self.state.lock().unwrap().lose_reply_to.is_none()
+    }
+}
+
+impl State {
+    /// Takes the end of a request, and returns its delay.
+    fn count(&mut self, request: &[u8]) -> Duration {
+        self.traffic.pings += usize::from(request == PING);
+        self.traffic.requests += usize::from(request != PING);
+        self.round_trip
     }
 }
 
 async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Result<()> {
     let port = state.lock().unwrap().port;
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+    state.lock().unwrap().traffic.connections += 1;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (mut request, mut reply, mut loses) = (vec![0; 1 << 16], vec![0; 1 << 16], false);
@@ -63,6 +101,12 @@ async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Re
                 }
                 let matches = |bytes: &mut &[u8]| request.windows(bytes.len()).any(|it| it == *bytes);
                 loses |= state.lock().unwrap().lose_reply_to.take_if(matches).is_some();
+                if request.ends_with(PING) {
+                    let round_trip = state.lock().unwrap().count(request);
+                    if !round_trip.is_zero() {
+                        tokio::time::sleep(round_trip).await;
+                    }
+                }
                 server.write_all(request).await?;
             }
             read = server.read(&mut reply) => {
@@ -70,6 +114,7 @@ async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Re
                 if reply.is_empty() || loses {
                     return Ok(());
                 }
+                state.lock().unwrap().traffic.bytes += reply.len();
                 client.write_all(reply).await?;
             }
         }
