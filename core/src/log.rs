@@ -394,6 +394,10 @@ pub struct CleanupPolicy {
     pub compacts: bool,
     /// The limits do not apply to records that a subscription in the log's own store has not finished.
     pub keeps_unfinished: bool,
+    /// `retain_bytes` applies to each partition, and not to the whole log.
+    pub limits_each_partition: bool,
+    /// The log could not determine its policy, so it may delete or compact whatever the other fields say.
+    pub is_unknown: bool,
 }
 
 /// Records to append, each with its partition.

@@ -118,21 +118,100 @@ fn the_records_of_an_isolated_tenant_keep_their_attempts() {
 
 #[test]
 fn records_that_the_log_may_remove_keep_their_payloads() {
-    let (mut compacted, mut expiring) = (CleanupPolicy::default(), CleanupPolicy::default());
-    (compacted.compacts, expiring.retain_for) = (true, Some(ms(100_000)));
-    for policy in [compacted, expiring] {
+    let (mut full, mut expiring) = (CleanupPolicy::default(), CleanupPolicy::default());
+    (full.retain_bytes, expiring.retain_for) = (Some(5 << 20), Some(ms(100_000)));
+    // A size limit is near only for the oldest quarter, so the healthy key runs once that has finished.
+    for (policy, done) in [(full, 65), (expiring, 64)] {
         let site = Site::new();
         site.world.block(ms(80_000));
+        site.log.trim(Partition::new(0), Offset::new(1)).unwrap();
         let builder = site.builder(Hooked::new(site.log.clone()).with_cleanup_policy(policy));
         let handler = async |turn: Turn| site.fail_once(&turn);
         let summary = run_during(&site.world, builder, handler, async |handle: &Handle| {
             site.world.sleep(ms(70_000)).await;
             assert_eq!(handle.load().held.records, 64);
             assert_ne!(handle.health().problems, []);
-            site.log.trim(Partition::new(0), Offset::new(64)).unwrap();
+            site.log.trim(Partition::new(0), Offset::new(65)).unwrap();
             site.world.sleep(ms(600_000)).await;
         });
-        assert_eq!(summary.records_done, 64);
+        assert_eq!(summary.records_done, done);
+    }
+}
+
+#[test]
+fn a_deletion_far_from_the_size_limit_stalls_no_key() {
+    let (site, mut policy) = (Site::new(), CleanupPolicy::default());
+    policy.retain_bytes = Some(100 << 30);
+    site.log.trim(Partition::new(0), Offset::new(1)).unwrap();
+    let builder = site.builder(Hooked::new(site.log.clone()).with_cleanup_policy(policy));
+    let handler = async |turn: Turn| site.fail_once(&turn);
+    run_during(&site.world, builder, handler, async |_: &Handle| site.world.sleep(ms(5_000)).await);
+    assert!(site.has_healthy_run());
+    assert_eq!(site.count(|it| matches!(it, Warning::RetentionNear { .. })), 0);
+}
+
+#[test]
+fn a_log_that_may_compact_evicts_only_when_it_is_full_and_reports_a_replaced_record() {
+    // The records take nine tenths of the larger budget.
+    let budgets = [(BUDGET, 1), (Budget::new(100_000, 5_500_000), 0)];
+    for (compacts, (budget, skipped)) in
+        [true, false].into_iter().flat_map(|it| budgets.map(|b| (it, b)))
+    {
+        let (site, mut policy) = (Site::new(), CleanupPolicy::default());
+        (policy.compacts, policy.is_unknown) = (compacts, !compacts);
+        let clock = site.world.clone();
+        let log = Hooked::new(site.log.clone()).with_cleanup_policy(policy).on_read(
+            move |log, wants, max| {
+                let is_compacted = clock.elapsed() > ms(10_000);
+                async move {
+                    let mut chunks = log.read(&wants, max).await?;
+                    for chunk in chunks.iter_mut().filter(|_| is_compacted) {
+                        chunk.records.retain(|it| it.offset.get() != 3);
+                    }
+                    Ok(chunks)
+                }
+            },
+        );
+        let handler = async |turn: Turn| site.fail_once(&turn);
+        let summary = run_during(
+            &site.world,
+            site.builder(log).budget(budget),
+            handler,
+            async |_: &Handle| {
+                site.world.sleep(ms(5_000)).await;
+                assert!(site.has_healthy_run());
+                site.world.sleep(ms(700_000)).await;
+            },
+        );
+        assert_eq!(summary.records_done as usize, STUCK + 1 - skipped);
+        assert_eq!(site.count(|it| matches!(it, Warning::Skipped { .. })), skipped);
+    }
+}
+
+#[test]
+fn a_restart_beside_stuck_keys_reads_few_finished_records() {
+    for has_tenants in [false, true] {
+        let (world, log, store) = (Virtual::new(), Metered::new(1), MemoryStore::new());
+        let key =
+            |n| if n % 5_000 == 0 { format!("stuck/{n}") } else { format!("healthy/{}", n % 100) };
+        world.block_on(fill(log.clone(), (0..20_000).map(|n| (key(n), String::new()))));
+        let run = || {
+            let mut builder =
+                ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone());
+            if has_tenants {
+                builder = builder.tenant("one", |_| Some("all".into()));
+            }
+            let handler = async |turn: Turn| match turn.offset().get() % 5_000 {
+                0 => Err(long_back_off()),
+                _ => Ok(()),
+            };
+            let summary = run_during(&world, builder, handler, async |_: &Handle| {
+                world.sleep(ms(5_000)).await
+            });
+            (summary.records_done, summary.turns_failed)
+        };
+        assert_eq!([run(), run()], [(19_996, 4), (0, 4)]);
+        assert!(log.records() <= 20_000 + 4 * 64, "{}", log.records());
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::control::{ControlRecord, Target};
 use super::expiry::is_release;
+use super::heads::{Head, Heads};
 use super::index::{IndexBuilder, PartitionIndex};
 use super::letter::Letter;
 use super::renames::Renames;
@@ -47,7 +48,7 @@ const READS_MAX: u32 = 4;
 /// earlier records are finished, and is reported as `Warning::BarrierWaits`. Releasing the later
 /// part lets the key's newer records pass both.
 ///
-/// Reading takes up to four passes over the log. Clones share the log handle.
+/// A list takes two passes over the log, and up to four while a discard is pending. Clones share the log handle.
 ///
 /// # Cancel safety
 /// Every command is safe to repeat. If its future is dropped or it fails, it may have been written
@@ -231,32 +232,34 @@ impl Letters {
         let (mut groups, mut functions) = (Vec::new(), TenantFunctions::default());
         let mut sources = Sources::default();
         for (partition, end) in self.ends().await? {
-            let indexes = self.indexes(partition, end, &mut sources).await?;
-            let mut heads = BTreeMap::new();
-            self.letters(partition, end, &indexes, |stored, letter, index| {
-                let (at, group) = (stored.offset, letter.stored.key().cloned());
-                let Some(state) = index.group(&group) else { return };
-                let head = heads.entry((Arc::clone(&letter.origin), group.clone()));
-                let (_, tenant) = head.or_insert_with(|| {
-                    let entry = GroupLetters {
-                        origin: Arc::clone(&letter.origin),
-                        group,
-                        kind: state.kind(),
-                        letters: state.letters,
-                        first: (partition, at),
-                        ordered: index.is_requested(at, &letter),
-                        tenant: None,
-                        last: state.last,
-                        replaced: None,
-                        source_name: None,
-                        head: with_updates(index, at, letter),
-                    };
-                    (entry, None)
-                });
-                *tenant = StoredTenant::read(stored);
-            })
-            .await?;
-            groups.extend(heads.into_values());
+            let mut heads = Heads::default();
+            let indexes = self.indexes(partition, end, &mut sources, Some(&mut heads)).await?;
+            if heads.is_outdated(&indexes.by_origin) {
+                heads = Heads::default();
+                self.letters(partition, end, &indexes, |stored, letter, _| {
+                    heads.add(stored, letter)
+                })
+                .await?;
+            }
+            for Head { at, letter, tenant, .. } in heads.into_values() {
+                let (index, group) =
+                    (&indexes.by_origin[&letter.origin], letter.stored.key().cloned());
+                let Some(state) = index.group(&group) else { continue };
+                let entry = GroupLetters {
+                    origin: Arc::clone(&letter.origin),
+                    group,
+                    kind: state.kind(),
+                    letters: state.letters,
+                    first: (partition, at),
+                    ordered: index.is_requested(at, &letter),
+                    tenant: None,
+                    last: state.last,
+                    replaced: None,
+                    source_name: None,
+                    head: with_updates(index, at, letter),
+                };
+                groups.push((entry, tenant));
+            }
             functions.extend(indexes.functions);
         }
         groups.sort_by(|(a, _), (b, _)| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
@@ -341,7 +344,7 @@ impl Letters {
         };
         let mut found = Vec::new();
         for (partition, end) in self.ends().await? {
-            let indexes = self.indexes(partition, end, &mut Sources::default()).await?;
+            let indexes = self.indexes(partition, end, &mut Sources::default(), None).await?;
             self.letters(partition, end, &indexes, |stored, letter, index| {
                 if is_selected(&letter) {
                     found.push((
@@ -576,7 +579,7 @@ impl Letters {
     ) -> Result<u64, Error> {
         let (mut origins, mut sources) = (Vec::new(), Sources::default());
         for (partition, end) in self.ends().await? {
-            for (key, index) in self.indexes(partition, end, &mut sources).await?.by_origin {
+            for (key, index) in self.indexes(partition, end, &mut sources, None).await?.by_origin {
                 let letters = match &target {
                     Target::All => index.groups().map(|(_, state)| state.letters).sum(),
                     Target::Group(group) => index.group(group).map_or(0, |state| state.letters),
@@ -617,7 +620,7 @@ impl Letters {
     ) -> Result<(), Error> {
         let (partition, at) = place;
         let end = end_of(&*self.log, partition, Position::End).await?;
-        let indexes = self.indexes(partition, end, &mut Sources::default()).await?;
+        let indexes = self.indexes(partition, end, &mut Sources::default(), None).await?;
         let mut origin = None;
         self.letters(partition, end, &indexes, |stored, letter, _| {
             if stored.offset == at {
@@ -647,14 +650,15 @@ impl Letters {
         partition: Partition,
         to: Offset,
         sources: &mut Sources,
+        mut heads: Option<&mut Heads>,
     ) -> Result<Indexes, Error> {
         for _ in 1..READS_MAX {
-            match self.read_indexes(partition, to, sources).await {
+            match self.read_indexes(partition, to, sources, heads.as_deref_mut()).await {
                 Err(error) if error.kind() == ErrorKind::Trimmed => {}
                 result => return result,
             }
         }
-        self.read_indexes(partition, to, sources).await
+        self.read_indexes(partition, to, sources, heads).await
     }
 
     async fn read_indexes(
@@ -662,7 +666,11 @@ impl Letters {
         partition: Partition,
         to: Offset,
         sources: &mut Sources,
+        mut heads: Option<&mut Heads>,
     ) -> Result<Indexes, Error> {
+        if let Some(heads) = heads.as_deref_mut() {
+            *heads = Heads::default();
+        }
         let from = end_of(&*self.log, partition, Position::Earliest).await?;
         let (mut builders, mut functions) =
             self.control_records(partition, from..to, sources).await?;
@@ -674,13 +682,21 @@ impl Letters {
             if let Some(letter) = Letter::read(&stored) {
                 let key = (*letter.origin).clone();
                 sources.note_letter(&key, stored.log_time);
-                builders.entry(key).or_insert_with_key(new_builder).see(stored.offset, &letter);
+                let builder = builders.entry(key).or_insert_with_key(new_builder);
+                builder.see(stored.offset, &letter);
+                if let Some(heads) = &mut heads
+                    && builder.index().waits(stored.offset, &letter)
+                {
+                    heads.add(&stored, letter);
+                }
             }
         })
         .await?;
         let mut indexes: BTreeMap<_, _> =
             builders.into_iter().map(|(key, builder)| (key, builder.finish())).collect();
-        if indexes.values().any(PartitionIndex::has_discards) {
+        let discarding = indexes.values().filter(|it| it.has_discards());
+        let first = discarding.map(|it| it.start(to).0).min();
+        if let Some(from) = first {
             for_each(&*self.log, partition, from, to, |stored| {
                 if let Some(letter) = Letter::read(&stored)
                     && let Some(index) = indexes.get_mut(&letter.origin)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::num::NonZeroU32;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 
@@ -11,16 +11,19 @@ use super::admin::{GroupLetters, Letters};
 use super::batcher::Batcher;
 use super::control::ControlRecord;
 use super::expiry::release;
+use super::heard::{Heard, Pass};
 use super::index::{Group, IndexBuilder, PartitionIndex};
 use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::replaced::{ReplacedLetters, Sources};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use super::summary::{Epochs, Summary};
+use super::survey::{Survey, key_of};
 use super::tenants::with_tenant_function;
-use crate::log::{Log, Position};
+use crate::log::{Chunk, Log, Position};
 use crate::sorted_map::SortedMap;
 use crate::store::Key;
+use crate::sync::{Mutex, lock};
 use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Record, Stored};
 use crate::{Error, ErrorKind};
 
@@ -36,15 +39,22 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 /// Reads one dead-letter log for the claims of a consumer. Concurrent calls share their reads.
 pub(crate) struct Loader {
     log: Arc<dyn Log>,
+    surveying: Batcher<(), Arc<Survey>>,
+    /// It lasts only while a claim holds it, because the log may be restored later.
+    survey: Arc<Mutex<Weak<Survey>>>,
+    heard: Mutex<Heard>,
     locating: Batcher<Arc<Key>, Partition>,
     loading: Batcher<LoadRequest, LoadedIndex>,
     finding_replaced: Batcher<(), Arc<[GroupLetters]>>,
 }
 
 impl Loader {
-    pub(crate) const fn new(log: Arc<dyn Log>) -> Self {
+    pub(crate) fn new(log: Arc<dyn Log>) -> Self {
         Self {
             log,
+            surveying: Batcher::new(),
+            survey: Arc::default(),
+            heard: Mutex::default(),
             locating: Batcher::new(),
             loading: Batcher::new(),
             finding_replaced: Batcher::new(),
@@ -55,17 +65,55 @@ impl Loader {
         &*self.log
     }
 
+    /// Finds where the consumer's subscription begins. While the result is held, searches leave out the older records.
+    pub(crate) async fn survey(&self, subscription: &Arc<str>) -> Result<Arc<Survey>, Error> {
+        let (log, shared, name) =
+            (Arc::clone(&self.log), Arc::clone(&self.survey), Arc::clone(subscription));
+        let read = |requests: Vec<()>| {
+            async move {
+                let known = lock(&shared).upgrade();
+                let survey = match known {
+                    Some(survey) => survey,
+                    None => Arc::new(Survey::read(&*log, &name).await?),
+                };
+                *lock(&shared) = Arc::downgrade(&survey);
+                Ok(vec![survey; requests.len()])
+            }
+            .boxed()
+        };
+        self.surveying.submit((), read).await.map_err(retry_if_trimmed)
+    }
+
+    fn surveyed(&self) -> Arc<Survey> {
+        lock(&self.survey).upgrade().unwrap_or_default()
+    }
+
+    /// Takes a chunk that the listener has read at `from`.
+    pub(crate) fn note_heard(&self, from: Offset, chunk: &Chunk) {
+        lock(&self.heard).add(from, chunk);
+    }
+
+    /// Whether the listener follows the partition, and has not reached `end`.
+    pub(crate) fn is_listener_behind(&self, partition: Partition, end: Offset) -> bool {
+        lock(&self.heard).get(partition, Pass::Controls).is_some_and(|it| it.offsets.end < end)
+    }
+
     /// The partition that stores the dead letters of `key`, or that will store them.
     pub(crate) async fn locate(&self, key: &Arc<Key>) -> Result<Partition, Error> {
-        let log = Arc::clone(&self.log);
-        let partition = self.locating.submit(Arc::clone(key), |keys| locate(log, keys).boxed());
+        let (log, survey) = (Arc::clone(&self.log), self.surveyed());
+        let partition =
+            self.locating.submit(Arc::clone(key), |keys| locate(log, survey, keys).boxed());
         partition.await.map_err(retry_if_trimmed)
     }
 
     /// Loads the index from the records below its claim.
     pub(crate) async fn load(&self, request: &LoadRequest) -> Result<LoadedIndex, Error> {
         let log = Arc::clone(&self.log);
-        let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
+        // A failover that has lost records of the log is followed by new claims.
+        *lock(&self.heard) = Heard::default();
+        let known = Known { survey: self.surveyed(), ..Known::default() };
+        let found =
+            self.loading.submit(request.clone(), |requests| load(log, known, requests).boxed());
         found.await.map_err(retry_if_trimmed)
     }
 
@@ -75,9 +123,9 @@ impl Loader {
         key: &Key,
         count: NonZeroU32,
     ) -> Result<Vec<ReplacedLetters>, Error> {
-        let log = Arc::clone(&self.log);
+        let (log, survey) = (Arc::clone(&self.log), self.surveyed());
         let find = |requests: Vec<()>| {
-            async move { Ok(vec![list_replaced(log).await?; requests.len()]) }.boxed()
+            async move { Ok(vec![list_replaced(log, &survey).await?; requests.len()]) }.boxed()
         };
         let all = self.finding_replaced.submit((), find).await.map_err(retry_if_trimmed)?;
         let own = all.iter().filter(|GroupLetters { origin, .. }| {
@@ -100,7 +148,8 @@ impl Loader {
         &self,
         requests: Vec<LoadRequest>,
     ) -> Result<Vec<Vec<Record>>, Error> {
-        let loaded = load(Arc::clone(&self.log), requests).await?;
+        let known = Known { heard: lock(&self.heard).clone(), ..Known::default() };
+        let loaded = load(Arc::clone(&self.log), known, requests).await?;
         Ok(loaded.into_iter().map(|it| it.summary).collect())
     }
 
@@ -139,7 +188,10 @@ impl Loader {
         }
         let request = LoadRequest::unclaimed(key, read_to, reconciler);
         let mut groups = HashMap::new();
-        for loaded in load(Arc::clone(&self.log), vec![request]).await.map_err(retry_if_trimmed)? {
+        for loaded in load(Arc::clone(&self.log), Known::default(), vec![request])
+            .await
+            .map_err(retry_if_trimmed)?
+        {
             if loaded.loss == Some(Loss::HeldRecords) {
                 return Err(undecided(
                     "parked or cascaded records are missing; check the log's retention",
@@ -298,9 +350,13 @@ pub(crate) struct LoadedIndex {
 }
 
 /// The partition that stores each key's dead letters. They stay there when the log gains
-/// partitions, so a new key costs a pass over the whole log.
-async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>, Error> {
-    let spans = whole(&*log).await?;
+/// partitions, so a new key costs a pass over all that the survey leaves.
+async fn locate(
+    log: Arc<dyn Log>,
+    survey: Arc<Survey>,
+    keys: Vec<Arc<Key>>,
+) -> Result<Vec<Partition>, Error> {
+    let spans = survey.spans(&*log).await?;
     let mut partitions = HashMap::new();
     if spans.len() > 1 {
         let mut search = BackwardSearch::new(spans, keys.len());
@@ -322,9 +378,9 @@ async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>
 }
 
 /// The groups of replaced source logs. Takes one pass over the log unless there are such sources.
-async fn list_replaced(log: Arc<dyn Log>) -> Result<Arc<[GroupLetters]>, Error> {
+async fn list_replaced(log: Arc<dyn Log>, survey: &Survey) -> Result<Arc<[GroupLetters]>, Error> {
     let mut sources = Sources::default();
-    each_in(&*log, whole(&*log).await?, |_, stored| {
+    each_in(&*log, survey.spans(&*log).await?, |_, stored| {
         if let Some((origin, ControlRecord::Claimed { .. })) = ControlRecord::read(&stored) {
             sources.note_claim(&*log, &origin, &stored);
         }
@@ -337,24 +393,23 @@ async fn list_replaced(log: Arc<dyn Log>) -> Result<Arc<[GroupLetters]>, Error> 
     Ok(all.into_iter().filter(GroupLetters::is_source_replaced).collect())
 }
 
-/// All offsets of the log.
-async fn whole(log: &dyn Log) -> Result<Spans, Error> {
-    let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
-    let bounds = starts.into_iter().zip(ends).map(|(start, end)| start..end);
-    Ok((0..).map(Partition::new).zip(bounds).collect())
-}
-
-fn key_of(stored: &Stored) -> Option<Key> {
-    let control = ControlRecord::read(stored).map(|(key, _)| key);
-    control.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
+/// What a load need not read.
+#[derive(Default)]
+struct Known {
+    survey: Arc<Survey>,
+    heard: Heard,
 }
 
 /// Loads each index from the records below its claim. The keys must be distinct.
-async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<LoadedIndex>, Error> {
+async fn load(
+    log: Arc<dyn Log>,
+    known: Known,
+    requests: Vec<LoadRequest>,
+) -> Result<Vec<LoadedIndex>, Error> {
     let partitions = requests.iter().map(|request| request.partition).collect();
     let earliest = offsets_of(&*log, partitions, Position::Earliest).await?;
     let new = |request: &LoadRequest| Loading::new(request.clone(), earliest[&request.partition]);
-    let mut all = Indexes::read(&*log, requests.iter().map(new).collect()).await?;
+    let mut all = Indexes::read(&*log, &known, requests.iter().map(new).collect()).await?;
     let failed: Vec<_> = (0..all.len()).filter(|number| all[*number].needs_letters()).collect();
     let again = failed.iter().map(|&number| Loading {
         start: all[number].start.map(|start| Start { summary: None, ..start }),
@@ -362,14 +417,15 @@ async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Loade
         ..new(&requests[number])
     });
     let again = again.collect();
-    for (loading, number) in Indexes::read(&*log, again).await?.into_iter().zip(failed) {
+    for (loading, number) in Indexes::read(&*log, &known, again).await?.into_iter().zip(failed) {
         all[number] = loading;
     }
     let record_bytes_max = log.info().record_bytes_max;
     Ok(all.into_iter().map(|loading| loading.finish(record_bytes_max)).collect())
 }
 
-struct Indexes {
+struct Indexes<'a> {
+    known: &'a Known,
     all: Vec<Loading>,
     by_key: HashMap<Arc<Key>, usize>,
     /// The highest offset read in each partition that is not a control record.
@@ -412,10 +468,14 @@ struct Searched {
     control_records: BTreeMap<(usize, Offset), ControlRecord>,
 }
 
-impl Indexes {
-    async fn read(log: &dyn Log, all: Vec<Loading>) -> Result<Vec<Loading>, Error> {
+impl<'a> Indexes<'a> {
+    async fn read(
+        log: &dyn Log,
+        known: &'a Known,
+        all: Vec<Loading>,
+    ) -> Result<Vec<Loading>, Error> {
         let by_key = all.iter().map(|it| Arc::clone(&it.request.key)).zip(0..).collect();
-        let mut indexes = Self { all, by_key, last_letters: SortedMap::new() };
+        let mut indexes = Self { known, all, by_key, last_letters: known.heard.last_letters() };
         let searched = indexes.find_starts(log).await?;
         indexes.read_control_records(log, searched).await?;
         indexes.read_letters(log).await?;
@@ -431,12 +491,12 @@ impl Indexes {
                 break;
             };
             searched.from.extend(spans.iter().map(|(partition, span)| (*partition, span.start)));
-            each_in(log, spans, |partition, stored| {
+            self.visit(log, spans, Pass::Controls, |this, partition, stored| {
                 let at = stored.offset;
-                let Some((number, control)) = self.control_record(partition, &stored) else {
+                let Some((number, control)) = this.control_record(partition, stored) else {
                     return;
                 };
-                let start = &mut self.all[number].start;
+                let start = &mut this.all[number].start;
                 *start = (*start).max(Start::of(at, &control));
                 bytes += stored.record.size_bytes();
                 if bytes <= KEPT_BYTES_MAX {
@@ -463,9 +523,9 @@ impl Indexes {
         for (partition, span) in spans.iter_mut() {
             span.end = searched.from.get(partition).copied().unwrap_or(span.end);
         }
-        each_in(log, spans, |partition, stored| {
-            if let Some((number, control)) = self.control_record(partition, &stored) {
-                self.all[number].apply(stored.offset, control);
+        self.visit(log, spans, Pass::Controls, |this, partition, stored| {
+            if let Some((number, control)) = this.control_record(partition, stored) {
+                this.all[number].apply(stored.offset, control);
             }
         })
         .await?;
@@ -479,27 +539,54 @@ impl Indexes {
         Ok(())
     }
 
+    /// Visits the records of this pass in order, and the others that it has to read to find them.
+    async fn visit(
+        &mut self,
+        log: &dyn Log,
+        mut spans: Spans,
+        pass: Pass,
+        mut seen: impl FnMut(&mut Self, Partition, &Stored),
+    ) -> Result<(), Error> {
+        let (known, mut heard, mut after) = (self.known, Vec::new(), Spans::new());
+        for (&partition, span) in spans.iter_mut() {
+            let Some(tail) = known.heard.get(partition, pass) else { continue };
+            let shared = span.start.max(tail.offsets.start)..span.end.min(tail.offsets.end);
+            if !shared.is_empty() {
+                after.insert(partition, shared.end..span.end);
+                span.end = shared.start;
+                heard.push((partition, tail, shared));
+            }
+        }
+        each_in(log, spans, |partition, stored| seen(self, partition, &stored)).await?;
+        for (partition, tail, shared) in heard {
+            for stored in tail.records.iter().filter(|it| shared.contains(&it.offset)) {
+                seen(self, partition, stored);
+            }
+        }
+        each_in(log, after, |partition, stored| seen(self, partition, &stored)).await
+    }
+
     async fn read_letters(&mut self, log: &dyn Log) -> Result<(), Error> {
         let spans = self.spans(|loading| {
             let last = self.last_letters.get(&loading.request.partition);
             !loading.is_rejected && last.is_some_and(|last| *last >= loading.span().start)
         });
         let mut number = 0;
-        each_in(log, spans, |partition, stored| {
+        self.visit(log, spans, Pass::Letters, |this, partition, stored| {
             let at = stored.offset;
-            let letter = Letter::read_from(&stored, |subscription, log, partition| {
+            let letter = Letter::read_from(stored, |subscription, log, partition| {
                 // Most letters have the origin of the one before.
-                if !is_key(&self.all[number].request.key, subscription, log, partition) {
+                if !is_key(&this.all[number].request.key, subscription, log, partition) {
                     let key = Key { subscription: subscription.into(), log, partition };
-                    number = *self.by_key.get(&key)?;
+                    number = *this.by_key.get(&key)?;
                 }
-                Some(Arc::clone(&self.all[number].request.key))
+                Some(Arc::clone(&this.all[number].request.key))
             });
             if let Some(letter) = letter
-                && self.all[number].needs(partition, at)
+                && this.all[number].needs(partition, at)
             {
                 let Loading { request, builder, epochs, backlog, foreign, .. } =
-                    &mut self.all[number];
+                    &mut this.all[number];
                 *backlog += 1;
                 request.reconciler.note_present(at);
                 if builder.see(at, &letter) {
@@ -542,6 +629,7 @@ impl Indexes {
         let mut spans = Spans::new();
         for loading in self.all.iter().filter(|loading| select(loading)) {
             let Range { start, end } = loading.span();
+            let start = start.max(self.known.survey.start(loading.request.partition, end));
             let span = spans.get_or_insert_with(loading.request.partition, || start..end);
             *span = span.start.min(start)..span.end.max(end);
         }

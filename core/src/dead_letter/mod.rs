@@ -12,10 +12,11 @@
 //! - `reconcile`: detects progress resets and deleted letters.
 //! - `renames`: follows a source log that gets another identity.
 //! - `replaced`: recognises the letters of a source log that was recreated or mirrored.
+//! - `survey`, `heard`: what a load need not read.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
-//! - `admin`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
+//! - `admin`, `heads`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
 mod batcher;
@@ -24,6 +25,8 @@ mod encoding;
 mod expiry;
 #[cfg(test)]
 mod fuzz;
+mod heads;
+mod heard;
 mod index;
 mod letter;
 mod load;
@@ -35,6 +38,7 @@ mod replay;
 mod scan;
 mod selector;
 mod summary;
+mod survey;
 mod tenants;
 
 pub use admin::{GroupLetters, Letters, Placed};
@@ -56,4 +60,5 @@ pub(crate) use renames::Renames;
 pub(crate) use replaced::{Replaced, ReplacedLetters, is_replaceable, with_logs};
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};
+pub(crate) use survey::Survey;
 pub(crate) use tenants::{with_tenant, with_tenant_function};

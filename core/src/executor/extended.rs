@@ -10,8 +10,9 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::{
-    Chains, CircuitFailure, ClaimOverview, Explain, Fate, LagEvent, Overview, PartitionExplain,
-    Portion, Scope, TenantCounts, TenantFailure, TenantLimits, TenantStatus, Turn, TurnId,
+    Chains, CircuitFailure, ClaimOverview, Evictable, Explain, Fate, LagEvent, Overview,
+    PartitionExplain, Portion, Scope, TenantCounts, TenantFailure, TenantLimits, TenantStatus,
+    Turn, TurnId,
 };
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, GroupKey, LogId, Offset, Progress, Timestamp};
@@ -75,7 +76,8 @@ extended_executor! {
 
     // Evicting the payloads of waiting groups, and reloading them.
     fn take_horizon_questions(self: &mut Self) -> Vec<Claim>;
-    fn set_horizon(self: &mut Self, claim: Claim, from: Option<Offset>, now: Instant);
+    fn set_horizon(self: &mut Self, claim: Claim, evictable: Option<Evictable>, now: Instant);
+    fn average_record_bytes(self: &Self, claim: Claim) -> Option<u64>;
     fn is_evicting(self: &Self, claim: Claim) -> bool;
     fn reloads_max(self: &Self) -> usize;
     fn is_retry_load(self: &Self, claim: Claim, offset: Offset) -> bool;

@@ -14,6 +14,7 @@ mod timeline;
 mod turn;
 mod window;
 
+pub(crate) use chains::Evictable;
 pub use chains::{Chains, ChainsOptions};
 pub(crate) use circuit::{
     Circuit, CircuitFailure, CircuitRules, ERROR_BYTES_MAX, Fate, sample_below, stagger,

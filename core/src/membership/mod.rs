@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use crate::log::{Chunk, Log};
 use crate::runtime::BoxFuture;
 use crate::store::OffsetStore;
-use crate::types::{Budget, Claim, LogId, Offset, PartitionId, Progress};
+use crate::types::{Budget, Claim, LogId, Offset, PartitionId, Progress, Ranges};
 use crate::{Error, ErrorKind};
 
 mod assignor;
@@ -297,6 +297,15 @@ pub trait Inlet: Send + Sync {
     fn needs_from(&self, claim: Claim) -> Option<Offset> {
         let _ = claim;
         Some(Offset::ZERO)
+    }
+
+    /// The offsets that earlier owners have finished, and whose records this claim does not need; none by default.
+    ///
+    /// Ask once, at [`Seat::start`]. The membership may leave these records out, as if they did not exist. Otherwise
+    /// one stuck record makes each new owner read everything after it again.
+    fn skippable(&self, claim: Claim) -> Ranges {
+        let _ = claim;
+        Ranges::default()
     }
 
     /// Whether the consumer has stopped and starts no more turns. A turn that is blocked inside a

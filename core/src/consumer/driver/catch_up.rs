@@ -24,6 +24,8 @@ const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Retention is checked eight times per retention period, within these bounds.
 const CHECK_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// About the most bytes that a log stores beside a record's key, payload and headers.
+const RECORD_OVERHEAD: u64 = 100;
 
 type Read = (Claim, Offset, Budget);
 
@@ -197,7 +199,7 @@ async fn retention_loop(engine: &Engine, id: LogId, log: &dyn Log) {
 }
 
 /// The offset below which records have used up three quarters of their retention. A size limit is assumed to be
-/// reached once records have been deleted.
+/// reached once records have been deleted, unless the log seems to hold less than half of it.
 pub(super) async fn last_quarter_end(
     engine: &Engine,
     log: &dyn Log,
@@ -213,11 +215,24 @@ pub(super) async fn last_quarter_end(
     {
         near = offset_at(Position::Time(Timestamp::from(time))).await?;
     }
-    if policy.retain_bytes.is_some()
+    if let Some(limit) = policy.retain_bytes
         && let earliest @ 1.. = offset_at(Position::Earliest).await?.get()
     {
         let retained = offset_at(Position::End).await?.get().saturating_sub(earliest);
-        near = near.max(Offset::new(earliest + retained / 4));
+        let records = match policy.limits_each_partition {
+            true => retained,
+            false => count_offsets(log).await?,
+        };
+        let size = engine.locked(|state| state.average_record_bytes(claim));
+        if size.is_none_or(|size| records.saturating_mul(size + RECORD_OVERHEAD) >= limit / 2) {
+            near = near.max(Offset::new(earliest + retained / 4));
+        }
     }
     Ok(near)
+}
+
+async fn count_offsets(log: &dyn Log) -> Result<u64, Error> {
+    let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
+    let counts = starts.iter().zip(ends).map(|(start, end)| end.get().saturating_sub(start.get()));
+    Ok(counts.fold(0, u64::saturating_add))
 }

@@ -13,7 +13,7 @@ use crate::consumer::report::Warning;
 use crate::log::Log;
 use crate::membership::{Drain, Event, Inlet};
 use crate::runtime::BoxFuture;
-use crate::types::{Claim, LogId, Offset, PartitionId, Progress};
+use crate::types::{Claim, LogId, Offset, PartitionId, Progress, Ranges};
 
 pub(crate) struct EngineInlet(pub(crate) Arc<Engine>);
 
@@ -90,6 +90,10 @@ impl Inlet for EngineInlet {
 
     fn needs_from(&self, claim: Claim) -> Option<Offset> {
         self.0.locked(|state| state.assignment().snapshot_offset(claim))
+    }
+
+    fn skippable(&self, claim: Claim) -> Ranges {
+        self.0.locked(|state| state.skippable(claim))
     }
 
     fn is_over(&self) -> bool {

@@ -9,6 +9,7 @@ use super::wait::{retry, run_jobs};
 use crate::ErrorKind;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
+use crate::executor::Evictable;
 use crate::log::{CleanupPolicy, Want};
 use crate::membership::OutOfRange;
 use crate::runtime::yield_now;
@@ -17,13 +18,18 @@ use crate::types::{Budget, Claim, Offset};
 pub(super) async fn reload_loop(engine: &Engine) {
     // A log that cannot determine its policy logs a warning each time.
     let mut policies = HashMap::new();
+    let mut policy_of = |claim: Claim| {
+        let log = engine.log(claim.partition);
+        *policies.entry(log.info().uuid).or_insert_with(|| log.cleanup_policy())
+    };
     run_jobs(engine, |jobs, _| {
         let (reads, questions): (Vec<_>, _) = engine.locked(|state| {
             (std::iter::from_fn(|| state.begin_reload()).collect(), state.take_horizon_questions())
         });
         for (claim, offset, max) in reads {
+            let policy = policy_of(claim);
             let job = async move {
-                reload(engine, claim, offset, max).await;
+                reload(engine, claim, policy, offset, max).await;
                 // A log that answers at once must not keep the driver's other loops from running.
                 yield_now().await;
                 engine.locked(|state| state.end_reload(claim));
@@ -31,18 +37,14 @@ pub(super) async fn reload_loop(engine: &Engine) {
             jobs.push(job.left_future());
         }
         for claim in questions {
-            let log = engine.log(claim.partition);
-            let policy = *policies.entry(log.info().uuid).or_insert_with(|| log.cleanup_policy());
-            jobs.push(find_horizon(engine, claim, policy).right_future());
+            jobs.push(find_horizon(engine, claim, policy_of(claim)).right_future());
         }
     })
     .await;
 }
 
 async fn find_horizon(engine: &Engine, claim: Claim, policy: CleanupPolicy) {
-    let from = if policy.compacts {
-        None
-    } else if policy.keeps_unfinished {
+    let from = if policy.keeps_unfinished {
         Some(Offset::ZERO)
     } else {
         let log = engine.log(claim.partition);
@@ -51,10 +53,15 @@ async fn find_horizon(engine: &Engine, claim: Claim, policy: CleanupPolicy) {
         retry(engine, || !engine.is_cancelled(claim), warning, request).await.ok()
     };
     let now = engine.runtime.now();
-    engine.update(|state, effects| state.set_horizon(claim, from, now, effects));
+    let evictable = from.map(|from| Evictable { from, is_last_resort: may_compact(policy) });
+    engine.update(|state, effects| state.set_horizon(claim, evictable, now, effects));
 }
 
-async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
+const fn may_compact(policy: CleanupPolicy) -> bool {
+    policy.compacts || policy.is_unknown
+}
+
+async fn reload(engine: &Engine, claim: Claim, policy: CleanupPolicy, offset: Offset, max: Budget) {
     let (partition, log) = (claim.partition, engine.log(claim.partition));
     let wants = [Want { partition: partition.partition, from: offset, max }];
     let is_wanted = || {
@@ -70,6 +77,8 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
     };
     let read = retry(engine, is_wanted, warning, || request().boxed()).await;
     let now = engine.runtime.now();
+    // A gap above the start of the log: a newer record of its key has replaced this one. A restart passes it too.
+    let is_replaced = read.is_ok() && may_compact(policy);
     let error = match read {
         Ok(mut chunk) if chunk.records.first().is_some_and(|first| first.offset == offset) => {
             engine.config.rekey(&mut chunk.records);
@@ -77,7 +86,7 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
         }
         Err(error) if error.kind() != ErrorKind::Trimmed => error,
         _ => {
-            let hint = "the record was deleted or compacted while it waited; keep records for longer, or set `out_of_range` to skip it";
+            let hint = "the record was deleted while it waited; keep records for longer, or set `out_of_range` to skip it";
             let error = engine.config.error(ErrorKind::Trimmed).in_partition(partition);
             error.at_offset(offset).with_hint(hint)
         }
@@ -86,13 +95,14 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
         // The new owner of the partition may have handled the record.
         return;
     }
-    if error.kind() == ErrorKind::Trimmed && engine.options().out_of_range != OutOfRange::Fail {
+    if !is_replaced {
+        if error.kind() != ErrorKind::Trimmed || engine.options().out_of_range == OutOfRange::Fail {
+            return engine.fail(error);
+        }
         if !engine.begin_out_of_range(claim, offset..offset.after()) {
             return;
         }
-        engine.warn(&Warning::Skipped { partition, from: offset, to: offset.after() });
-        engine.update(|state, effects| state.skip_deleted(claim, offset, now, effects));
-    } else {
-        engine.fail(error);
     }
+    engine.warn(&Warning::Skipped { partition, from: offset, to: offset.after() });
+    engine.update(|state, effects| state.skip_deleted(claim, offset, now, effects));
 }

@@ -3,12 +3,14 @@
 use super::key_history::KeyHistory;
 use crate::log::Chunk;
 use crate::sorted_map::SortedMap;
-use crate::types::{KeyDigest, Offset, PartitionId, Progress};
+use crate::types::{KeyDigest, Offset, PartitionId, Progress, Ranges};
 
 #[derive(Default)]
 pub(super) struct ClaimedProgress {
     /// What was finished at the claim, for records without a key.
     keyless: SortedMap<PartitionId, Progress>,
+    /// What was finished at the claim, for every key.
+    finished: SortedMap<PartitionId, Ranges>,
     /// Empty unless groups can be isolated under a key extractor or a tenant function.
     keys: SortedMap<PartitionId, KeyHistory>,
     /// The durable progress if it is in the overflow log, and whether it is due to be written again.
@@ -18,6 +20,7 @@ pub(super) struct ClaimedProgress {
 impl ClaimedProgress {
     pub(super) fn own(&mut self, id: PartitionId, progress: &Progress, keys: Option<KeyHistory>) {
         self.keyless.insert(id, progress.of_group(None, None));
+        self.finished.insert(id, progress.done.clone());
         if let Some(keys) = keys {
             self.keys.insert(id, keys.started());
         }
@@ -25,6 +28,7 @@ impl ClaimedProgress {
 
     pub(super) fn release(&mut self, id: PartitionId) {
         self.keyless.remove(&id);
+        self.finished.remove(&id);
         self.keys.remove(&id);
         self.overflowed.remove(&id);
     }
@@ -49,6 +53,12 @@ impl ClaimedProgress {
     /// Whether the record at `offset`, which has no key, was finished before the claim.
     pub(super) fn was_keyless_finished(&self, id: PartitionId, offset: Offset) -> bool {
         self.keyless.get(&id).is_some_and(|progress| progress.covers(offset))
+    }
+
+    /// The offsets that the claim need not read. A digest of the keys must then list them, and progress that
+    /// `is_limited` in size may lack the room for that.
+    pub(super) fn skippable(&self, id: PartitionId, is_limited: bool) -> Option<&Ranges> {
+        self.finished.get(&id).filter(|_| !is_limited || !self.keys.contains_key(&id))
     }
 
     /// Call this before the executor gets the chunk. See [`KeyHistory::add`] for `edges`.

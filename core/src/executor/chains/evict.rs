@@ -6,10 +6,10 @@ use std::time::Instant;
 use super::Chains;
 use super::chain::State;
 use super::live_claim::LiveClaim;
-use super::plan::eviction::{Usage, crowds_reloads, keeps_offsets};
+use super::plan::eviction::{Evictable, Usage, crowds_reloads, keeps_offsets};
 use super::plan::tuning::STUCK_AFTER;
 use super::timers::Nanos;
-use crate::executor::Scope;
+use crate::executor::{Scope, Stall};
 use crate::types::{Claim, Offset};
 
 /// Whether a chain with records needs its payloads soon.
@@ -36,13 +36,19 @@ impl Chains {
         std::mem::take(&mut self.horizon_questions)
     }
 
-    /// Allows the eviction of the claim's records from this offset on, or of none.
-    pub(crate) fn set_horizon(&mut self, claim: Claim, from: Option<Offset>, now: Instant) {
+    /// Allows the eviction of these records of the claim, or of none.
+    pub(crate) fn set_horizon(&mut self, claim: Claim, evictable: Option<Evictable>, now: Instant) {
         let now = self.time.observe(now);
         if let Some(live) = self.claims.find_live(claim).and_then(|it| self.claims.live_mut(it)) {
-            live.horizon.answer(from, now);
+            live.horizon.answer(evictable, now);
             self.lag_check.repeat_soon();
         }
+    }
+
+    /// The average size of the records that the claim has read, if there are any.
+    pub(crate) fn average_record_bytes(&self, claim: Claim) -> Option<u64> {
+        let read = self.claims.live(self.claims.find_live(claim)?)?.delivered;
+        read.bytes.checked_div(read.records)
     }
 
     /// Whether waiting groups of the claim have been evicted, so that bytes do not limit their number.
@@ -106,6 +112,10 @@ impl Chains {
         // In a paused partition, reading on would find nothing to run.
         let live = self.claims.live(slot)?;
         if !may_isolate(&Scope { partition: live.claim.partition, key: None }) {
+            return None;
+        }
+        let may_read = !is_needed && live.stall(self.claims.ranges_max()) != Some(Stall::Budget);
+        if may_read && live.horizon.get().is_some_and(|it| it.is_last_resort) {
             return None;
         }
         let chains = self.waiting(live, live.chains(&self.groups).map(|it| it.0), is_busy);
@@ -271,6 +281,6 @@ impl Chains {
             self.lag_check.repeat_soon();
             self.backlog_wanted = true;
         }
-        live.horizon.get()
+        live.horizon.get().map(|it| it.from)
     }
 }

@@ -43,7 +43,8 @@ pub(super) struct LiveClaim {
     pub(super) blocked_since: Option<Nanos>,
     /// Its ready chains wait for their tenants, while workers are idle.
     pub(super) is_throttled: bool,
-    /// The end of the progress with which it began, if that had cursors. Any tenant may have finished records below.
+    /// The end of the progress with which it began, if that had cursors or its ranges may be left unread. Any tenant
+    /// may have finished records below.
     pub(super) cursors_end: Offset,
     /// The marks of the progress, other than the cursors.
     marks: Bytes,
@@ -136,7 +137,11 @@ impl LiveClaim {
             full_checks: FullChecks::default(),
             blocked_since: None,
             is_throttled: false,
-            cursors_end: isolated.as_ref().map_or(Offset::ZERO, |_| progress.end()),
+            cursors_end: if isolated.is_some() || limit.is_unlimited() {
+                progress.end()
+            } else {
+                Offset::ZERO
+            },
             draining: false,
             truncated: false,
             open: 0,

@@ -37,6 +37,7 @@ mod wait;
 mod watermark;
 
 pub use options::ChainsOptions;
+pub(crate) use plan::eviction::Evictable;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;

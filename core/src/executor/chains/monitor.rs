@@ -136,6 +136,10 @@ impl Chains {
             live.monitor.has_room();
         }
         if live.monitor.due_at(is_full) <= now {
+            let rest = live.monitor.rests_until(live.changes(), live.main_held().records);
+            if let Some(until) = rest.filter(|until| now < *until) {
+                return is_full.then_some(until);
+            }
             let (mut long, held) = self.long_chains(slot)?;
             let chains = long.iter().map(|(chain, _)| *chain);
             let room = if is_full { self.isolation_room(slot, chains) } else { 0 };

@@ -1,9 +1,10 @@
 //! Where one member reads each of its claims, and how far its credit goes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
 
+use super::{FIRST_READ_MAX, READ_MAX};
 use crate::log::{Chunk, Want};
 use crate::membership::assignor::LogPartition;
 use crate::membership::{Event, Inlet};
@@ -31,14 +32,33 @@ struct FetchPosition {
     delivered: Budget,
     /// No read was issued under this claim yet.
     fresh: bool,
+    /// The [skippable](Inlet::skippable) ranges that it has not passed.
+    skippable: VecDeque<(Offset, Offset)>,
+    /// It has just skipped more than a read, and the next read may soon reach another such range.
+    is_sparse: bool,
 }
 
 impl FetchPosition {
     /// The read that credit allows, if the partition is in this log.
     fn want(&self, log: LogId) -> Option<Want> {
-        let max = self.window.minus(self.delivered);
+        let limit = if self.is_sparse { FIRST_READ_MAX } else { Budget::MAX };
+        let max = self.window.minus(self.delivered).each(limit, u64::min);
         let want = Want { partition: self.claim.partition.partition, from: self.next?, max };
         (self.claim.partition.log == log && !max.is_spent()).then_some(want)
+    }
+
+    /// Where reading continues after a chunk of this size that ends at `next`.
+    fn skip_finished(&mut self, next: Offset, chunk: Budget) -> Offset {
+        while self.skippable.front().is_some_and(|(_, to)| *to <= next) {
+            self.skippable.pop_front();
+        }
+        let to =
+            self.skippable.front().filter(|(from, _)| *from < next).map_or(next, |(_, to)| *to);
+        let records = to.get() - next.get();
+        let bytes = records.saturating_mul(chunk.bytes / chunk.records.max(1));
+        self.is_sparse =
+            self.skippable.len() > 1 && READ_MAX.minus(Budget::new(records, bytes)).is_spent();
+        to
     }
 }
 
@@ -56,7 +76,10 @@ impl Fetcher {
 
     /// Sets the offset from which a claim is read.
     pub(crate) fn start(&self, claim: Claim, from: Offset) {
-        self.update(claim, |position| position.next = Some(from));
+        let skippable = self.inlet.skippable(claim).iter().collect();
+        self.update(claim, |position| {
+            (position.next, position.skippable) = (Some(from), skippable)
+        });
     }
 
     /// Raises the total that may be delivered under a claim.
@@ -120,7 +143,7 @@ impl Fetcher {
     }
 
     /// Passes a chunk to the consumer. Returns whether the fetch position advanced.
-    pub(super) fn deliver(&self, claim: Claim, chunk: Chunk) -> bool {
+    pub(super) fn deliver(&self, claim: Claim, mut chunk: Chunk) -> bool {
         let bytes = chunk.records.iter().map(|r| r.record.size_bytes() as u64).sum();
         let got = Budget::new(chunk.records.len() as u64, bytes);
         {
@@ -131,6 +154,7 @@ impl Fetcher {
             if chunk.records.is_empty() && chunk.next <= at {
                 return false;
             }
+            chunk.next = position.skip_finished(chunk.next, got);
             position.next = Some(chunk.next);
             position.delivered = position.delivered.plus(got);
         }
@@ -160,7 +184,15 @@ impl Fetcher {
     /// Changes the position of a claim. A newer epoch resets the position; an older one is ignored.
     fn update(&self, claim: Claim, change: impl FnOnce(&mut FetchPosition)) {
         let (window, delivered) = (Budget::ZERO, Budget::ZERO);
-        let new = || FetchPosition { claim, next: None, window, delivered, fresh: true };
+        let new = || FetchPosition {
+            claim,
+            next: None,
+            window,
+            delivered,
+            fresh: true,
+            skippable: VecDeque::new(),
+            is_sparse: false,
+        };
         let mut positions = lock(&self.positions);
         let position = positions.entry(claim.partition).or_insert_with(new);
         if position.claim.epoch < claim.epoch {

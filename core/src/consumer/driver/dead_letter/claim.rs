@@ -12,8 +12,8 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, PartitionIndex, Reconciler,
-    Renames, Resolution, Retired, Uncovered, append_one, end_of, finished_records, is_replaceable,
-    read_next, resolve, restore_skipped, retention_store, retire, retry_if_trimmed,
+    Renames, Resolution, Retired, Survey, Uncovered, append_one, end_of, finished_records,
+    is_replaceable, read_next, resolve, restore_skipped, retention_store, retire, retry_if_trimmed,
     unfinished_letters, with_logs, with_tenant_function,
 };
 use crate::log::{Batch, CleanupPolicy, Log, Position};
@@ -198,6 +198,8 @@ struct ClaimLoad<'a> {
     has_inherited: bool,
     /// The replay of the letters that this claim has listed as retired.
     replay: Option<Replay>,
+    /// Held so that the loader uses it, also for the claims that start meanwhile.
+    _survey: Option<Arc<Survey>>,
 }
 
 /// What became of the letters that earlier claims have retired.
@@ -217,6 +219,10 @@ impl<'a> ClaimLoad<'a> {
         let name = LogName::from(log.info().uuid);
         let reconciler =
             Reconciler::new(progress, name)?.with_tenants(engine.options().tenant.as_ref());
+        let survey = match reconciler.partition() {
+            Some(_) => None,
+            None => Some(io.retry_on_letters(|| loader.survey(&key.subscription).boxed()).await?),
+        };
         // `locate` also refreshes a partition count that is out of date.
         let readable = log.readable_partitions().get();
         let partition = match reconciler.partition().filter(|it| it.get() < readable) {
@@ -247,6 +253,7 @@ impl<'a> ClaimLoad<'a> {
             previous_replay,
             has_inherited: false,
             replay: None,
+            _survey: survey,
         })
     }
 

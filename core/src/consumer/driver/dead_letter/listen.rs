@@ -160,6 +160,8 @@ impl Listener<'_> {
                 self.engine.update(|state, effects| {
                     state.apply_control_records(self.number, chunk, effects);
                 });
+                self.engine.loaders[self.number]
+                    .note_heard(self.spans[&chunk.partition].start, chunk);
                 self.spans.insert(chunk.partition, spans[&chunk.partition].clone());
                 let before = self.last_read.get(&chunk.partition).map(|(last, _)| last.offset);
                 if let Some(last) = chunk.records.last().filter(|it| Some(it.offset) > before) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use futures::future::join_all;
 
@@ -19,6 +20,11 @@ use crate::{Error, ErrorKind};
 
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
+/// After each write, redrives wait a few round trips for the listener, because the new record could be a command. So
+/// the next write of results follows after this many times as long as the last one took, up to [`WRITE_PAUSE_MAX`].
+const WRITE_PAUSE_FACTOR: u32 = 10;
+/// A crash repeats the redriven records of at most this time.
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn redrive_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
@@ -175,8 +181,13 @@ pub(super) async fn control_record_loop(engine: &Engine) {
         for write in engine.update(|state, effects| state.take_control_writes(false, effects)) {
             jobs.push(async move {
                 let (log, claim) = (write.log, write.claim);
-                if !store(engine, write).await {
+                let (is_interim, started) = (write.is_interim(), engine.runtime.now());
+                let is_stored = store(engine, write).await;
+                let took = engine.runtime.now().saturating_duration_since(started);
+                if !is_stored {
                     sleep(engine, RETRY_AFTER).await;
+                } else if is_interim && !took.is_zero() {
+                    sleep(engine, (took * WRITE_PAUSE_FACTOR).min(WRITE_PAUSE_MAX)).await;
                 }
                 engine.update(|state, effects| {
                     state.dead_letters().resume_flush(log, claim);

@@ -17,6 +17,8 @@ use crate::log::Position;
 
 /// The shortest pause between two rounds. Each round commits.
 const PAUSE: Duration = Duration::from_millis(250);
+/// How long a round waits for the listener, whose records it then need not read.
+const LISTENER_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -93,6 +95,11 @@ async fn summarize_together(
         jobs.iter_mut().map(|job| state.summary_end(job, ends[&job.partition])).collect()
     });
     if !is_committed {
+        let is_behind = || {
+            jobs.iter().zip(&ends).any(|(job, end)| loader.is_listener_behind(job.partition, *end))
+        };
+        let caught_up = until(engine, || (!is_behind()).then_some(()));
+        select(pin!(caught_up), pin!(sleep(engine, LISTENER_WITHIN))).await;
         commit(engine).await?;
     }
     let progress = join_all(jobs.iter().map(|job| overflow::read(engine, &job.key))).await;

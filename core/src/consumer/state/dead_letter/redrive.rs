@@ -33,6 +33,14 @@ pub(crate) struct ControlWrite {
     resumed: Vec<Group>,
 }
 
+impl ControlWrite {
+    /// Whether it only notes how far the redrives are.
+    pub(crate) fn is_interim(&self) -> bool {
+        self.resumed.is_empty()
+            && self.records.iter().all(|it| matches!(it, ControlRecord::Finished { .. }))
+    }
+}
+
 /// What the end of a redrive turn changed.
 #[derive(Default)]
 pub(crate) struct RedriveEnd {

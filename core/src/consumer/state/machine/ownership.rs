@@ -18,7 +18,7 @@ use crate::membership::{DrainState, Drained, Seat};
 use crate::observe::Asked;
 use crate::runtime::BoxFuture;
 use crate::store::Key;
-use crate::types::{Claim, LogId, Offset, PartitionId, Progress};
+use crate::types::{Claim, LogId, Offset, PartitionId, Progress, Ranges};
 
 /// A claim in flight. It is shared, so that the member that takes the partition away can poll it too.
 pub(crate) type ClaimFuture = Shared<BoxFuture<'static, Result<Accepted, Error>>>;
@@ -134,6 +134,15 @@ impl State {
     /// Whether a record without a key would run. It does not if it was skipped, or has run under another `absent_key`.
     pub(crate) fn is_keyless_unfinished(&self, claim: Claim, offset: Offset) -> bool {
         self.assignment.owns(claim) && !self.claimed.was_keyless_finished(claim.partition, offset)
+    }
+
+    /// See [`Inlet::skippable`](crate::Inlet::skippable). A custom executor may need every record.
+    pub(crate) fn skippable(&self, claim: Claim) -> Ranges {
+        if !self.assignment.owns(claim) || self.has_custom_executor() {
+            return Ranges::default();
+        }
+        let is_limited = self.config.options.progress_bytes_max.is_some();
+        self.claimed.skippable(claim.partition, is_limited).cloned().unwrap_or_default()
     }
 
     pub(crate) fn admit(

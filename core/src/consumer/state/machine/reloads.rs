@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::State;
 use crate::consumer::observe::observe;
 use crate::consumer::state::effects::Effects;
-use crate::executor::ExtendedExecutor;
+use crate::executor::{Evictable, ExtendedExecutor};
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, Offset};
 
@@ -50,15 +50,19 @@ impl State {
         self.executor.extended_mut().map_or_else(Vec::new, |it| it.take_horizon_questions())
     }
 
+    pub(crate) fn average_record_bytes(&self, claim: Claim) -> Option<u64> {
+        self.executor.extended()?.average_record_bytes(claim)
+    }
+
     pub(crate) fn set_horizon(
         &mut self,
         claim: Claim,
-        from: Option<Offset>,
+        evictable: Option<Evictable>,
         now: Instant,
         effects: &mut Effects,
     ) {
         if let Some(executor) = self.executor.extended_mut() {
-            executor.set_horizon(claim, from, now);
+            executor.set_horizon(claim, evictable, now);
             effects.wake_workers = true;
         }
     }

@@ -87,11 +87,20 @@ impl WindowSearch {
     }
 }
 
-/// The offset from which the log keeps a claim's records for long enough to read them again.
+/// Which payloads of a claim may be left in the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Evictable {
+    /// The log keeps the records from here on for long enough to read them again.
+    pub(crate) from: Offset,
+    /// Compaction may replace any of them, so a window evicts only once it can read no further.
+    pub(crate) is_last_resort: bool,
+}
+
+/// What the log last said about the records of a claim.
 #[derive(Debug, Default)]
 pub(crate) struct Horizon {
-    /// `None` until the first answer, and if the log may remove any record.
-    from: Option<Offset>,
+    /// `None` until the first answer, and if the log could not be asked.
+    evictable: Option<Evictable>,
     ask_at: Nanos,
     pending_since: Option<Nanos>,
 }
@@ -114,11 +123,11 @@ impl Horizon {
         self.pending_since == Some(now)
     }
 
-    pub(crate) const fn answer(&mut self, from: Option<Offset>, now: Nanos) {
-        *self = Self { from, ask_at: now + HORIZON_EVERY, pending_since: None };
+    pub(crate) const fn answer(&mut self, evictable: Option<Evictable>, now: Nanos) {
+        *self = Self { evictable, ask_at: now + HORIZON_EVERY, pending_since: None };
     }
 
-    pub(crate) const fn get(&self) -> Option<Offset> {
-        self.from
+    pub(crate) const fn get(&self) -> Option<Evictable> {
+        self.evictable
     }
 }

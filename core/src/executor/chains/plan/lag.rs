@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::tuning::{
     FREED_MIN, HOT_GROWTH, HOT_GROWTH_MIN, HOT_WINDOW, MEMBER_SLOW, OUTLIER, SAMPLE_FULL,
-    SAMPLE_OTHERWISE, SAMPLE_SOON, SHORT_GROUP_PARTS, SLOW, SMALL, STREAK,
+    SAMPLE_OTHERWISE, SAMPLE_SOON, SAMPLE_STILL, SHORT_GROUP_PARTS, SLOW, SMALL, STILL_AFTER,
+    STILL_RECORDS_MIN, STREAK,
 };
 use crate::executor::timeline::Nanos;
 
@@ -35,6 +36,8 @@ pub(crate) struct LagMonitor {
     member_finished: u64,
     /// A counter of the claim's changes, as of then.
     changes: u64,
+    /// When a sample last found that counter changed.
+    active_at: Nanos,
     /// It had changed since the sample before, so a group that was fast then may have stopped since.
     was_active: bool,
     /// The next sample may lead to an isolation.
@@ -83,6 +86,14 @@ impl LagMonitor {
         self.sampled_at.map_or(0, |at| at.saturating_add(interval))
     }
 
+    /// When the next sample is due instead, if a claim of this many records stands still. All such claims get the same
+    /// time, so that the check of one sets no new timer for another.
+    pub(crate) fn rests_until(&self, changes: u64, records: u64) -> Option<Nanos> {
+        let at = self.sampled_at.filter(|at| at.saturating_sub(self.active_at) >= STILL_AFTER)?;
+        (records >= STILL_RECORDS_MIN && !self.needs_timer(changes))
+            .then(|| (at / SAMPLE_STILL + 1) * SAMPLE_STILL)
+    }
+
     /// Whether a full claim needs a timer for its next sample.
     pub(crate) const fn needs_timer(&self, changes: u64) -> bool {
         self.pending || self.was_active || self.changes != changes
@@ -98,6 +109,9 @@ impl LagMonitor {
         let interval = now.saturating_sub(self.sampled_at.replace(now).unwrap_or(now));
         let is_member_slow = is_member_slow(member_finished - self.member_finished, interval);
         self.was_active = self.changes != changes;
+        if self.was_active {
+            self.active_at = now;
+        }
         (self.member_finished, self.changes, self.pending) = (member_finished, changes, true);
         let (mut before, mut hot) = (std::mem::take(&mut self.samples), Vec::new());
         before.sort_unstable_by_key(|old| old.chain);
@@ -232,6 +246,20 @@ mod tests {
 
     fn chains(choice: &Choice) -> Vec<u32> {
         choice.chains.iter().map(|(chain, _)| *chain).collect()
+    }
+
+    #[test]
+    fn a_large_claim_that_stands_still_is_sampled_rarely() {
+        let (mut monitor, mut samples) = (LagMonitor::default(), 0);
+        for now in (0..5_000).map(|probe| probe * SAMPLE_FULL) {
+            if monitor.rests_until(1, 1_000).is_none_or(|until| until <= now) {
+                monitor.sample(&[], (0, 1), now);
+                monitor.choose(1_000, 10, |_| true);
+                samples += 1;
+            }
+        }
+        assert!(samples <= 300, "{samples}");
+        assert_eq!(monitor.rests_until(2, 1_000), None);
     }
 
     #[test]

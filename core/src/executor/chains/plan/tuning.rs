@@ -89,6 +89,11 @@ pub(crate) const SAMPLE_SOON: Nanos = 50 * MS;
 /// The time between samples of a full claim in which no group can be isolated.
 pub(crate) const SAMPLE_FULL: Nanos = 200 * MS;
 pub(crate) const SAMPLE_OTHERWISE: Nanos = 1_000 * MS;
+/// A sample walks the window. So a claim with this many records, of which none has arrived or finished for this long,
+/// is sampled only at this interval, and not for each probe of an outage.
+pub(crate) const STILL_RECORDS_MIN: u64 = 256;
+pub(crate) const STILL_AFTER: Nanos = 10_000 * MS;
+pub(crate) const SAMPLE_STILL: Nanos = 4_000 * MS;
 /// A group that takes this long per record is slow.
 pub(crate) const SLOW: Nanos = 5 * MS;
 /// So is any group while the whole member finishes at most one record in this time. Above that rate, a second read

@@ -1,0 +1,53 @@
+//! Finds where a subscription begins in a dead-letter log, so that its first claims pass the history of others once.
+
+use std::sync::Arc;
+
+use super::control::ControlRecord;
+use super::letter::Letter;
+use super::scan::{Spans, read_next};
+use crate::Error;
+use crate::log::{Log, Position};
+use crate::sorted_map::SortedMap;
+use crate::store::Key;
+use crate::types::{Offset, Partition, Stored};
+
+/// For each partition, an offset below which it has no record of one subscription. The default rules out nothing.
+#[derive(Default)]
+pub(crate) struct Survey(SortedMap<Partition, Offset>);
+
+impl Survey {
+    /// Reads each partition up to the first record of the subscription.
+    pub(super) async fn read(log: &dyn Log, subscription: &str) -> Result<Self, Error> {
+        let mut survey = Self::default();
+        let mut spans = survey.spans(log).await?;
+        let is_own =
+            |stored: &&Stored| key_of(stored).is_some_and(|it| *it.subscription == *subscription);
+        while let Some(chunks) = read_next(log, &mut spans).await? {
+            for chunk in chunks {
+                let first = chunk.records.iter().find(is_own);
+                survey.0.insert(chunk.partition, first.map_or(chunk.next, |it| it.offset));
+                if first.is_some() {
+                    spans.remove(&chunk.partition);
+                }
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Where to begin a search that stops at `end`. A partition that is shorter than it was has been truncated.
+    pub(super) fn start(&self, partition: Partition, end: Offset) -> Offset {
+        self.0.get(&partition).copied().filter(|start| *start <= end).unwrap_or_default()
+    }
+
+    /// The offsets that may have records of the subscription now.
+    pub(super) async fn spans(&self, log: &dyn Log) -> Result<Spans, Error> {
+        let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
+        let bounds = (0..).map(Partition::new).zip(starts.into_iter().zip(ends));
+        Ok(bounds.map(|(it, (start, end))| (it, start.max(self.start(it, end))..end)).collect())
+    }
+}
+
+pub(super) fn key_of(stored: &Stored) -> Option<Key> {
+    let control = ControlRecord::read(stored).map(|(key, _)| key);
+    control.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
+}
