@@ -41,7 +41,8 @@ use crate::config::KafkaOptions;
 /// `Handle::explain_group` names an open transaction that holds back a record.
 ///
 /// A read that starts where an earlier one ended continues its fetch. The log keeps up to 32 MiB of
-/// records that were fetched ahead, for about ten seconds.
+/// records that were fetched ahead, for about ten seconds. A read of a few records elsewhere fetches only one batch.
+/// [`changed`](Log::changed) asks for the end offsets every 25 to 250 ms, and fetches nothing.
 ///
 /// [`Stored::log_time`](procession_core::Stored::log_time) and [`Position::Time`] use the Kafka
 /// timestamp. The broker sets it on topics with `message.timestamp.type=LogAppendTime`. Otherwise
@@ -163,7 +164,7 @@ impl Log for KafkaLog {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.0.cleanup.unwrap_or_else(|code| {
+        let mut policy = self.0.cleanup.unwrap_or_else(|code| {
             tracing::warn!(
                 target: "procession::kafka",
                 "cannot check retention and compaction of topic \"{}\": {code}; this requires \
@@ -171,7 +172,10 @@ impl Log for KafkaLog {
                 self.topic()
             );
             CleanupPolicy::default()
-        })
+        });
+        policy.is_unknown = self.0.cleanup.is_err();
+        policy.limits_each_partition = policy.retain_bytes.is_some();
+        policy
     }
 
     fn as_any(&self) -> Option<&dyn std::any::Any> {

@@ -16,13 +16,12 @@ use super::code::{self, RawCode, outcome};
 use super::event::{allow_new_group, locations};
 use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
-use super::rebootstrap::Rebootstrap;
 use crate::config::{Config, Tokens};
 use crate::support::errors::{is_auth_failure, is_no_response};
 use crate::support::lock;
 use crate::support::logging::log_transient;
 
-/// It need not be polled: librdkafka's background thread serves its errors, logs and statistics.
+/// It need not be polled: librdkafka's background thread serves its errors and logs.
 pub(crate) struct Consumer(Client<Monitor>);
 
 /// Records why connections fail.
@@ -30,7 +29,6 @@ pub(crate) struct Monitor {
     failures: Mutex<Failures>,
     /// Whether TLS or SASL is in use.
     authenticates: bool,
-    rebootstrap: Rebootstrap,
     tokens: Option<Arc<Tokens>>,
 }
 
@@ -49,17 +47,15 @@ const AUTH_FAILURE_AGE_MAX: Duration = Duration::from_secs(45);
 impl Consumer {
     pub(crate) fn new(config: &Config) -> KafkaResult<Self> {
         let native = config.create_native_config()?;
-        // SAFETY: the configuration is ours until the client takes it. The callbacks receive a `Monitor`.
+        // SAFETY: the configuration is ours until the client takes it. The callback receives a `Monitor`.
         unsafe {
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
-            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
         }
         let monitor = Monitor {
             failures: Mutex::default(),
             authenticates: config
                 .get("security.protocol")
                 .is_some_and(|name| !name.eq_ignore_ascii_case("plaintext")),
-            rebootstrap: Rebootstrap::new(config),
             tokens: config.tokens(),
         };
         let client = start(config, native, RDKafkaType::RD_KAFKA_CONSUMER, monitor)?;
@@ -271,16 +267,4 @@ unsafe extern "C" fn failed(
         lock(&monitor.failures).auth = Some((Instant::now(), reason.clone()));
     }
     lock(&monitor.failures).last = Some(reason);
-}
-
-unsafe extern "C" fn on_statistics(
-    client: *mut rd_kafka_t,
-    statistics: *mut c_char,
-    _length: usize,
-    monitor: *mut c_void,
-) -> c_int {
-    // SAFETY: librdkafka passes a live client, a NUL-terminated string and the client's context.
-    unsafe { (*monitor.cast::<Monitor>()).rebootstrap.check(client, statistics) };
-    // librdkafka frees the string.
-    0
 }

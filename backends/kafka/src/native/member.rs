@@ -239,6 +239,12 @@ impl GroupClient {
         unsafe { outcome(bindings::rd_kafka_incremental_unassign(self.native(), partitions.ptr())) }
     }
 
+    /// Moves the fetchers of assigned partitions, without waiting for that.
+    pub(crate) fn seek(&self, partitions: &TopicPartitionList) -> Result<(), Code> {
+        // SAFETY: both are alive; the error is ours.
+        unsafe { outcome(bindings::rd_kafka_seek_partitions(self.native(), partitions.ptr(), 0)) }
+    }
+
     pub(crate) fn pause(&self, partitions: &TopicPartitionList) -> Result<(), Code> {
         // SAFETY: both are alive.
         result(unsafe { bindings::rd_kafka_pause_partitions(self.native(), partitions.ptr()) })

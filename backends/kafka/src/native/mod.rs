@@ -37,6 +37,5 @@ pub(crate) use member::{GroupClient, MemberInfo};
 pub(crate) use message::Message;
 pub(crate) use producer::{DeliveryReport, Outgoing, Producer};
 pub(crate) use queue::Queue;
-pub(crate) use rebootstrap::Rebootstrap;
 pub(crate) use topics::{TopicId, may_describe_cluster, topic_ids};
 pub(crate) use transactions::{CallError, GroupMetadata};

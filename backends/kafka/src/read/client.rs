@@ -7,15 +7,14 @@ use procession_core::{Error, ErrorKind, Offset, Partition, Position, Timestamp};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
+use super::reach::Reach;
 use crate::cluster::sleep_before_retry;
 use crate::config::{Config, KafkaOptions};
-use crate::native::{Consumer, Event, Queue, Rebootstrap};
+use crate::native::{Consumer, Event, Queue};
 use crate::support::errors::error;
 
 /// How long a fetch of existing records waits. It delays the client's next request if it reaches the end of the log.
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(10);
-/// How long a fetch at the end of the log waits. A new record ends the wait.
-const WATCH_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) struct Client {
     // Fields drop in order, and the queue must go before the consumer.
@@ -26,28 +25,21 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// A client whose fetches `wait` for records. The user's properties override `defaults`.
-    pub(super) fn new(
-        options: &KafkaOptions,
-        wait: Duration,
-        defaults: &[(&str, &str)],
-    ) -> Result<Self, Error> {
-        let client = Self::start(options, &config(options, wait, defaults))?;
-        // Offset queries share the connection, and wait behind a fetch.
-        Ok(Self { timeout: client.timeout.saturating_add(wait), ..client })
-    }
-
-    /// A client that will be polled continuously.
-    pub(super) fn watching(options: &KafkaOptions) -> Result<Self, Error> {
-        Self::start(options, &Rebootstrap::enable(&config(options, WATCH_WAIT, &[])).0)
-    }
-
-    fn start(options: &KafkaOptions, config: &Config) -> Result<Self, Error> {
+    /// A client whose fetches `wait` for records.
+    pub(super) fn new(options: &KafkaOptions, wait: Duration, reach: Reach) -> Result<Self, Error> {
         let topic = options.topic.clone();
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
-        let consumer = Consumer::new(config).map_err(failed)?;
+        let mut config = config(options, wait, reach.properties());
+        if reach == Reach::OneBatch {
+            // The user's sizes are meant for throughput.
+            for (name, value) in reach.properties() {
+                config.set(name, *value);
+            }
+        }
+        let consumer = Consumer::new(&config).map_err(failed)?;
         let queue = consumer.queue();
-        Ok(Self { queue, consumer, topic, timeout: options.connect_within })
+        // Offset queries share the connection, and wait behind a fetch.
+        Ok(Self { queue, consumer, topic, timeout: options.connect_within.saturating_add(wait) })
     }
 
     /// Replaces the assignment and discards prefetched records.
@@ -91,6 +83,18 @@ impl Client {
     /// The number of events that wait to be polled.
     pub(super) fn queued(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Waits up to a second for an event, and leaves it in the queue for a moment. librdkafka sends its next fetch at
+    /// once unless it finds the queue full.
+    pub(super) fn await_backoff(&self) {
+        for _ in 0..1_000 {
+            let has_arrived = self.queued() > 0;
+            std::thread::sleep(Duration::from_millis(1));
+            if has_arrived {
+                return;
+            }
+        }
     }
 
     pub(super) fn poll(&self, timeout: Duration) -> Option<Event> {

@@ -53,6 +53,10 @@ impl EndOffsets {
         lock(&self.0).ends.len()
     }
 
+    pub(super) fn version(&self) -> Version {
+        Version(lock(&self.0).version)
+    }
+
     pub(super) fn end(&self, partition: Partition) -> Offset {
         lock(&self.0).ends.get(partition.get() as usize).copied().unwrap_or_default()
     }

@@ -12,6 +12,7 @@ use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 use super::batch::ReadBatch;
 use super::client::{Client, SHORT_WAIT};
 use super::end_offsets::EndOffsets;
+use super::reach::{Reach, Streaks};
 use super::read_ahead::{Positions, ReadAhead};
 use crate::config::KafkaOptions;
 use crate::native::{EventKind, Message};
@@ -22,13 +23,6 @@ use crate::support::{partition_id, time_left};
 /// How long a read of several partitions waits for the next record, since their fetches start one
 /// after another.
 const LINGER: Duration = Duration::from_millis(50);
-
-/// A short queue, because what is fetched for a read that is not continued is wasted.
-const DEFAULTS: [(&str, &str); 3] = [
-    ("queued.min.messages", "4096"),
-    ("queued.max.messages.kbytes", "4096"),
-    ("fetch.queue.backoff.ms", "5"),
-];
 
 /// The fetch waits that are tried in turn for records that exist but do not arrive. Before Kafka 3.8, a fetch from
 /// tiered storage returns nothing unless the storage responds within the wait. The user's may raise the last.
@@ -42,6 +36,10 @@ type Bounded = (Want, Offset);
 /// A client whose assignment is the [fetched](ReadAhead::fetched) partitions.
 pub(super) struct Fetcher {
     client: Client,
+    reach: Reach,
+    /// The client of the other reach, once that was needed. It has no assignment.
+    spare: Option<Client>,
+    streaks: Streaks,
     ahead: ReadAhead,
     options: KafkaOptions,
     /// The fetch wait of `client`.
@@ -50,8 +48,16 @@ pub(super) struct Fetcher {
 
 impl Fetcher {
     pub(super) fn new(options: &KafkaOptions) -> Result<Self, Error> {
-        let client = Client::new(options, SHORT_WAIT, &DEFAULTS)?;
-        Ok(Self { client, ahead: ReadAhead::default(), options: options.clone(), wait: SHORT_WAIT })
+        let client = Client::new(options, SHORT_WAIT, Reach::Ahead)?;
+        Ok(Self {
+            client,
+            reach: Reach::Ahead,
+            spare: None,
+            streaks: Streaks::default(),
+            ahead: ReadAhead::default(),
+            options: options.clone(),
+            wait: SHORT_WAIT,
+        })
     }
 
     pub(super) fn read(
@@ -73,12 +79,18 @@ impl Fetcher {
             if self.wait > SHORT_WAIT && !ended.is_empty() {
                 self.set_wait(SHORT_WAIT)?;
             }
-            self.stop(ended).map(|()| batch)
+            self.stop(ended)?;
+            if self.reach == Reach::OneBatch {
+                self.stop_all()?;
+            }
+            Ok(batch)
         });
         if batch.is_err() {
             self.reset()?;
         }
-        Ok(batch?.into_chunks())
+        let chunks = batch?.into_chunks();
+        self.streaks.note(&wants, &chunks);
+        Ok(chunks)
     }
 
     /// When [`expire`](Self::expire) will stop a fetch.
@@ -126,11 +138,22 @@ impl Fetcher {
         self.check_earliest(&continued, &positions)?;
         let mut batch = ReadBatch::new(wants.iter().copied(), max);
         wants.iter().for_each(|(want, _)| self.ahead.serve(want.partition, &mut batch));
+        let reach = self.streaks.reach(wants);
+        let is_fetched = self.ahead.fetched().any(|(partition, _)| batch.is_open(partition));
+        if batch.is_done() || reach == Reach::OneBatch && batch.has_records() {
+            return Ok(batch);
+        }
+        if reach != self.reach && !is_fetched {
+            self.switch_to(reach)?;
+        }
         loop {
             let open: Vec<_> = positions.keys().copied().filter(|it| batch.is_open(*it)).collect();
             let starts: Vec<_> =
                 open.iter().filter_map(|it| Some((*it, self.ahead.start(*it)?))).collect();
             self.check(self.client.add(&starts))?;
+            if self.reach == Reach::OneBatch {
+                self.client.await_backoff();
+            }
             let started = starts.into_iter().map(|(partition, _)| partition).collect();
             match self.fill(&mut batch, wants, &started)? {
                 Some(longer) => self.set_wait(longer)?,
@@ -139,10 +162,21 @@ impl Fetcher {
         }
     }
 
+    fn switch_to(&mut self, reach: Reach) -> Result<(), Error> {
+        self.stop_all()?;
+        let client = match self.spare.take() {
+            Some(client) => client,
+            None => Client::new(&self.options, self.wait, reach)?,
+        };
+        (self.spare, self.reach) = (Some(std::mem::replace(&mut self.client, client)), reach);
+        Ok(())
+    }
+
     /// Replaces the client, whose wait is fixed. The records that it has delivered are kept.
     fn set_wait(&mut self, wait: Duration) -> Result<(), Error> {
         self.stop(self.ahead.fetched().map(|(partition, _)| partition).collect())?;
-        (self.client, self.wait) = (Client::new(&self.options, wait, &DEFAULTS)?, wait);
+        (self.client, self.wait) = (Client::new(&self.options, wait, self.reach)?, wait);
+        self.spare = None;
         Ok(())
     }
 
@@ -285,13 +319,24 @@ impl Fetcher {
         if self.ahead.left_by(positions, now).is_empty() {
             return Ok(());
         }
+        self.keep_queued()?;
+        self.stop(self.ahead.left_by(positions, now))
+    }
+
+    /// Stops all fetches, and keeps what they have queued.
+    fn stop_all(&mut self) -> Result<(), Error> {
+        self.keep_queued()?;
+        self.stop(self.ahead.fetched().map(|(partition, _)| partition).collect())
+    }
+
+    fn keep_queued(&mut self) -> Result<(), Error> {
         // Counted first, because librdkafka refills the queue while it is polled.
         for _ in 0..self.client.queued() {
             let event = self.ahead.make_room().then(|| self.client.poll(Duration::ZERO));
             let Some(event) = event.flatten() else { break };
             self.keep(event.kind())?;
         }
-        self.stop(self.ahead.left_by(positions, now))
+        Ok(())
     }
 
     fn stop(&mut self, mut partitions: Vec<Partition>) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 //! ```text
 //!  read ──> Reader ──> Fetcher ──> brokers        one thread while it has a client; runs jobs in order
 //!  ends ──> Reader ──> Clients ──> brokers        a pool and a client that all topics share
-//!  changed ──> EndOffsets <── watch <── Client    one thread while there are waiters
+//!  changed ──> EndOffsets <── Watch <── Clients   one thread while there are waiters
 //!  leader_epochs ──> a temporary client           detects truncation after an outage
 //! ```
 
@@ -12,6 +12,7 @@ mod client;
 mod end_offsets;
 mod fetcher;
 mod leader_epochs;
+mod reach;
 mod read_ahead;
 mod thread;
 mod watch;
@@ -19,7 +20,7 @@ mod watch;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 use procession_core::{
@@ -35,6 +36,7 @@ use end_offsets::EndOffsets;
 use fetcher::Fetcher;
 pub(crate) use leader_epochs::{TopicPartition, leader_epochs};
 use thread::ReaderThread;
+use watch::Watch;
 
 /// Serves the reads and offset queries of one log.
 pub(crate) struct Reader {
@@ -145,7 +147,14 @@ impl Reader {
             // Registered first, so a stopping watch thread either sees this waiter or is replaced
             // here.
             if polled.is_pending() && self.end_offsets.start_watching() {
-                watch::start(&self.options, &self.end_offsets);
+                let watch = Watch {
+                    clients: Arc::downgrade(&self.clients),
+                    isolation: self.isolation,
+                    topic: self.options.topic.clone(),
+                    timeout: self.options.connect_within,
+                    end_offsets: Arc::clone(&self.end_offsets),
+                };
+                watch.start();
             }
             polled
         })
@@ -164,13 +173,7 @@ impl Reader {
             if !is_awaited {
                 return Err(Error::new(ErrorKind::Closed, OPERATION));
             }
-            let failed = |cause| error(format!("read log \"{topic}\""), cause);
-            let consumer = clients.queries(isolation).map_err(failed)?;
-            let answer = query(Offsets { consumer: &consumer, topic: &topic, timeout });
-            if !is_answered(&answer) {
-                clients.retire(&consumer);
-            }
-            answer
+            query_offsets(&clients, isolation, &topic, timeout, query)
         };
         self.clients.pool().run(self.lane, OPERATION, job).await
     }
@@ -205,6 +208,23 @@ impl Drop for Reader {
     fn drop(&mut self) {
         self.end_offsets.close();
     }
+}
+
+/// Runs `query` on the client that all topics share. Blocks.
+fn query_offsets<T>(
+    clients: &Clients,
+    isolation: Isolation,
+    topic: &str,
+    timeout: Duration,
+    query: impl FnOnce(Offsets<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let failed = |cause| error(format!("read log \"{topic}\""), cause);
+    let consumer = clients.queries(isolation).map_err(failed)?;
+    let answer = query(Offsets { consumer: &consumer, topic, timeout });
+    if !is_answered(&answer) {
+        clients.retire(&consumer);
+    }
+    answer
 }
 
 /// A client that got no response may never reconnect (see `native::Rebootstrap`).

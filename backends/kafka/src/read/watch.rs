@@ -1,94 +1,97 @@
-//! The watch thread: fetches at the end of every partition while `changed` has waiters. It receives
-//! and discards a copy of all new records.
+//! The watch thread: asks for the end of every partition while `changed` has waiters. A fetch could wait at the
+//! broker, but it would receive a copy of all new records.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use procession_core::{Error, ErrorKind, Offset, Partition, Position};
+use procession_core::{Error, Partition, Position};
 
-use super::client::Client;
 use super::end_offsets::EndOffsets;
-use crate::config::KafkaOptions;
-use crate::native::EventKind;
-use crate::support::errors::{error, kind_of, spawn_failed};
+use super::query_offsets;
+use crate::cluster::{Clients, Isolation};
+use crate::support::errors::spawn_failed;
 use crate::support::spawn;
 
-/// How long the thread keeps running without waiters, since restarting costs a connection.
+/// How long the thread keeps running without waiters.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The limits of the pause between queries. Between them, it is a tenth of the time since the last change.
+const PAUSE: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(250)];
+/// After a failure, each partition gets this long by itself, so that one without a leader hides no other.
+const ALONE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Spawns the watch thread. Failures are passed to the waiters.
-pub(super) fn start(options: &KafkaOptions, end_offsets: &Arc<EndOffsets>) {
-    let (options, watched) = (options.clone(), Arc::clone(end_offsets));
-    let watch = move || {
-        if let Err(error) = watch(&options, &watched) {
-            watched.fail(error);
-        }
-    };
-    if let Err(cause) = spawn("watch", watch) {
-        end_offsets.fail(spawn_failed("watch a log for changes", &cause));
-    }
+pub(super) struct Watch {
+    pub(super) clients: Weak<Clients>,
+    pub(super) isolation: Isolation,
+    pub(super) topic: String,
+    pub(super) timeout: Duration,
+    pub(super) end_offsets: Arc<EndOffsets>,
 }
 
-fn watch(options: &KafkaOptions, end_offsets: &EndOffsets) -> Result<(), Error> {
-    let client = Client::watching(options)?;
-    let mut awaited = Instant::now();
-    loop {
-        let count = end_offsets.partitions();
-        let partitions: Vec<_> = (0..count as u32).map(Partition::new).collect();
-        let before: Vec<_> = partitions.iter().map(|it| end_offsets.end(*it)).collect();
-        match client.ends(&partitions, Position::End) {
-            Ok(ends) => {
-                let locations = partitions.into_iter().zip(ends);
-                for ((partition, end), before) in locations.clone().zip(before) {
-                    end_offsets.correct(partition, before, end);
-                }
-                let failed = |cause| error("watch a log for changes", cause);
-                client.assign(locations).map_err(failed)?;
+impl Watch {
+    /// Spawns the watch thread. Failures are passed to the waiters.
+    pub(super) fn start(self) {
+        let end_offsets = Arc::clone(&self.end_offsets);
+        let watch = move || {
+            if let Err(error) = self.run() {
+                self.end_offsets.fail(error);
             }
-            Err(error) if error.is_retryable() && !end_offsets.is_closed() => {
-                tracing::warn!(target: "procession::kafka", "cannot watch for new records; retrying: {error:?}");
-                client.poll(Duration::from_secs(1));
-                continue;
-            }
-            Err(error) => return Err(error),
+        };
+        if let Err(cause) = spawn("watch", watch) {
+            end_offsets.fail(spawn_failed("watch a log for changes", &cause));
         }
-        // Reassign when partitions are added or a fetch fails.
-        while end_offsets.partitions() == count {
-            let event = client.poll(Duration::from_secs(1));
-            if end_offsets.is_closed() {
-                return Ok(());
+    }
+
+    fn run(&self) -> Result<(), Error> {
+        let ends = &self.end_offsets;
+        let (mut awaited_at, mut changed_at) = (Instant::now(), Instant::now());
+        let (mut version, mut failure) = (ends.version(), None);
+        while !ends.is_closed() {
+            if ends.is_awaited() {
+                awaited_at = Instant::now();
+            } else if awaited_at.elapsed() > IDLE_MAX && ends.stop_watching() {
+                break;
             }
-            if end_offsets.is_awaited() {
-                awaited = Instant::now();
-            } else if awaited.elapsed() > IDLE_MAX && end_offsets.stop_watching() {
-                return Ok(());
-            }
-            match event.as_ref().map(|event| event.kind()) {
-                Some(EventKind::Message(message)) => {
-                    advance(end_offsets, message.partition(), message.offset() + 1);
+            let partitions: Vec<_> = (0..ends.partitions() as u32).map(Partition::new).collect();
+            match self.query(&partitions, self.timeout) {
+                Ok(()) => failure = None,
+                // The broker may have refused only one login.
+                Err(error) if !error.is_retryable() && failure == Some(error.kind()) => {
+                    return Err(error);
                 }
-                Some(EventKind::End(at)) => {
-                    advance(end_offsets, at.partition, at.offset);
-                }
-                Some(EventKind::Failed { code, reason, location: Some(_) }) => {
-                    match kind_of(code) {
-                        kind @ (ErrorKind::Denied | ErrorKind::Config) => {
-                            return Err(
-                                Error::new(kind, "watch a log for changes").with_hint(reason)
-                            );
-                        }
-                        _ => break,
+                Err(error) => {
+                    if failure.replace(error.kind()).is_none() {
+                        tracing::warn!(target: "procession::kafka", "cannot watch for new records; retrying: {error:?}");
+                    }
+                    if error.is_retryable() && partitions.len() > 1 {
+                        self.query_each(&partitions);
                     }
                 }
-                None => client.check_auth()?,
-                _ => {}
             }
+            if std::mem::replace(&mut version, ends.version()) != version {
+                changed_at = Instant::now();
+            }
+            thread::sleep((changed_at.elapsed() / 10).clamp(PAUSE[0], PAUSE[1]));
+        }
+        Ok(())
+    }
+
+    fn query_each(&self, partitions: &[Partition]) {
+        for partition in partitions.iter().take_while(|_| !self.end_offsets.is_closed()) {
+            // The next query of all partitions reports a lasting failure.
+            let _ = self.query(&[*partition], self.timeout.min(ALONE_WITHIN));
         }
     }
-}
 
-fn advance(end_offsets: &EndOffsets, partition: i32, end: i64) {
-    if let (Ok(partition), Ok(end)) = (u32::try_from(partition), u64::try_from(end)) {
-        end_offsets.advance(Partition::new(partition), Offset::new(end));
+    fn query(&self, partitions: &[Partition], timeout: Duration) -> Result<(), Error> {
+        let Some(clients) = self.clients.upgrade() else { return Ok(()) };
+        let before: Vec<_> = partitions.iter().map(|it| self.end_offsets.end(*it)).collect();
+        let ends = query_offsets(&clients, self.isolation, &self.topic, timeout, |client| {
+            client.ends(partitions, Position::End)
+        })?;
+        for ((partition, before), end) in partitions.iter().zip(before).zip(ends) {
+            self.end_offsets.correct(*partition, before, end);
+        }
+        Ok(())
     }
 }

@@ -27,6 +27,7 @@ fn without_describe_configs_the_broker_enforces_the_size_limit() {
     assert_eq!(send(2_000_000), Ok(()));
     assert_eq!(send(4_000_000), Err(ErrorKind::TooLarge));
     assert_eq!(send(1), Ok(()));
+    assert!(log.cleanup_policy().is_unknown);
     assert!(read(&log).unwrap() > 0);
     assert_eq!(consume(&log).unwrap(), 2);
     assert_eq!(block_on(log.lag(&topic)).unwrap(), [0]);

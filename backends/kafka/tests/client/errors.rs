@@ -172,10 +172,10 @@ fn codes_unknown_to_the_bindings_are_ordinary_errors() {
 }
 
 #[test]
-fn waiting_for_changes_without_the_right_to_read_fails() {
+fn waiting_for_changes_without_a_right_to_the_topic_fails() {
     let (cluster, log) = setup(|options| options);
     let denied = [Answer::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 10_000];
-    cluster.faults().request_errors(Api::Fetch, &denied);
+    cluster.faults().request_errors(Api::ListOffsets, &denied);
     let (sender, failure) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let mut seen = Version::default();

@@ -7,6 +7,7 @@ mod brokers;
 #[cfg(unix)]
 #[path = "../../../file/tests/leases/children.rs"]
 mod children;
+mod costs;
 mod exactly_once;
 mod failover;
 mod growing;

@@ -45,7 +45,10 @@ pub(crate) fn proxy(
         listeners.iter().map(|(broker, ours)| (*broker, ours.local_addr().unwrap())).collect();
     let addresses: Vec<_> = places.iter().map(|(_, ours)| ours.to_string()).collect();
     let change: Arc<Change> = Arc::new(move |request, response| {
-        replace_addresses(&places, response);
+        // Searching megabytes of records would take longer than the test.
+        if !request.is(Api::Fetch) || response.len() < 4096 {
+            replace_addresses(&places, response);
+        }
         change(request, response);
         if let Some((size, rest)) = response.split_first_chunk_mut() {
             *size = u32::try_from(rest.len()).unwrap().to_be_bytes();

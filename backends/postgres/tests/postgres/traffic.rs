@@ -183,7 +183,7 @@ async fn parking_listing_and_redriving_read_the_park_log_a_few_times() {
             .await;
         member.leave().await;
         // One of these reads is that of the source.
-        assert!(rig.proxy.take(&format!("parking {sent}")).bytes < 5 * sent);
+        assert!(rig.proxy.take(&format!("parking {sent}")).bytes < 4 * sent);
         let letters = Letters::new(rig.connect("operator", "parked").await);
         assert_eq!(letters.list().await.unwrap().len(), 10);
         assert!(rig.proxy.take("a list").bytes < sent * 5 / 2);

@@ -310,6 +310,7 @@ impl PollLoop {
             if !is_ours || !self.buffers.start(claim, from) {
                 continue;
             }
+            self.buffers.set_skippable(claim.partition, &self.inlet.skippable(claim));
             let epochs = LeaderEpochs::new(self.bounds.get(&claim.partition).copied());
             let from = epochs.fetch_from(from);
             if let Some(started) = self.buffers.epochs(claim.partition) {
@@ -405,6 +406,13 @@ impl PollLoop {
         let accepts = || self.inlet.poll_ready(&mut Context::from_waker(&waker)).is_ready();
         while let Some((claim, chunk)) = self.buffers.next_chunk(accepts) {
             self.inlet.event(Event::Records(claim, chunk));
+            if let Some(to) = self.buffers.jump(claim.partition) {
+                let mut list = TopicPartitionList::new();
+                self.add(&mut list, claim.partition, to);
+                // After a failure, the fetcher reads the range, and its records are not wanted.
+                let _ = self.client.seek(&list);
+                self.resumed.insert(claim.partition);
+            }
         }
         self.mailbox.set_buffered_bytes(self.buffers.held_bytes());
         self.buffers.flow_control(Instant::now(), &mut self.flow_control);

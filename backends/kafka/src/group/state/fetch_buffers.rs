@@ -7,12 +7,12 @@
 //!
 //! Memory must not grow with the partition count or record size. Once all buffers hold
 //! [`ALL_BUFFERS`], memory is *low*: polls take few records, and a partition is paused before a record
-//! can exceed its share. Polled records are never dropped, so there is no seek.
+//! can exceed its share. Polled records are never dropped, so there is no seek back.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use procession_core::{Budget, Chunk, Claim, Offset, PartitionId, Stored};
+use procession_core::{Budget, Chunk, Claim, Offset, PartitionId, Ranges, Stored};
 
 use super::leader_epochs::LeaderEpochs;
 
@@ -35,6 +35,8 @@ const BATCH: Budget = Budget::new(512, 4 << 20);
 const BETWEEN_WAITS: Budget = Budget::new(512, 16 << 20);
 /// How long [`Fetching::Others`] lasts: several times `fetch.wait.max.ms`.
 const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
+/// A seek discards a fetch and waits for another, so fewer finished records are read instead.
+const JUMP_MIN: Budget = Budget::new(32 << 10, 2 << 20);
 
 #[derive(Debug, Default)]
 pub(crate) struct FetchBuffers {
@@ -91,6 +93,8 @@ pub(crate) struct PartitionBuffer {
     /// The offset and leader epoch of the last fetched record.
     last: Option<(Offset, i32)>,
     epochs: LeaderEpochs,
+    /// The ranges ahead that earlier owners have finished.
+    skippable: VecDeque<(Offset, Offset)>,
     /// The cumulative credit, and how much of it has been used.
     window: Budget,
     used: Budget,
@@ -132,6 +136,7 @@ impl FetchBuffers {
             next: from,
             last: None,
             epochs: LeaderEpochs::default(),
+            skippable: VecDeque::new(),
             window: Budget::ZERO,
             used: Budget::ZERO,
             step: 0,
@@ -148,6 +153,32 @@ impl FetchBuffers {
         });
         self.count += 1;
         true
+    }
+
+    /// Lets a started partition [jump](Self::jump) over these offsets.
+    pub(crate) fn set_skippable(&mut self, partition: PartitionId, ranges: &Ranges) {
+        if let Some(buffer) = self.get_mut(partition) {
+            buffer.skippable = ranges.iter().collect();
+        }
+    }
+
+    /// If the position is in a long finished range, moves it to the last offset of that range, and returns it. The
+    /// leader epoch of the record there shows whether the range was truncated and written again.
+    pub(crate) fn jump(&mut self, partition: PartitionId) -> Option<Offset> {
+        let record_bytes = self.record_bytes;
+        let buffer = self.get_mut(partition)?;
+        while buffer.skippable.front()?.1 <= buffer.next {
+            buffer.skippable.pop_front();
+        }
+        let (_, to) = buffer.skippable.front().filter(|(from, _)| *from <= buffer.next)?;
+        let last = Offset::new(to.get() - 1);
+        let records = last.get() - buffer.next.get();
+        if !reaches(Budget::new(records, records.saturating_mul(record_bytes)), JUMP_MIN) {
+            return None;
+        }
+        buffer.epochs.restart(true);
+        self.advance(partition, last);
+        Some(last)
     }
 
     /// Raises a claim's cumulative window. It never shrinks.
