@@ -181,9 +181,40 @@ fn an_offset_that_another_client_commits_beyond_parked_records_is_reported_once(
     run();
     assert_eq!(shop.warnings_with("another client has committed an offset while 2 keys"), 1);
     assert_eq!(shop.warnings_with("seek the partition to offset 1 "), 1);
+    let letters = Letters::new(parked.clone());
+    let listed = block_on(letters.list()).unwrap();
+    for result in [
+        block_on(letters.redrive("b")),
+        block_on(letters.redrive(&listed[0])),
+        block_on(letters.redrive_newest("b")),
+        block_on(letters.redrive_all()),
+    ] {
+        assert!(result.unwrap_err().to_string().contains("seek the partition to offset 1 "));
+    }
     shop.fix_handler();
     reset(&shop, 1);
     run();
     assert_eq!(shop.done_of("b"), ["0", "1", "2", "3", "4", "5"]);
     assert_eq!(shop.warnings_with("another client"), 1);
+}
+
+#[test]
+fn a_passed_key_is_redriven_once_it_is_released_or_parked_again() {
+    let (shop, parked) = shop(&["b:0", "c:1", "c:6"]);
+    let (run, letters) =
+        (|| shop.run(Policy::park(parked.clone())).unwrap(), Letters::new(parked.clone()));
+    run();
+    shop.send(3..6);
+    reset(&shop, 18);
+    run();
+    block_on(letters.bypass("b")).unwrap();
+    block_on(letters.discard("c")).unwrap();
+    run();
+    shop.send(6..7);
+    run();
+    shop.fix_handler();
+    block_on(letters.redrive_all()).unwrap();
+    run();
+    assert_eq!(shop.done_of("b"), ["6", "0", "1", "2"]);
+    assert_eq!(shop.done_of("c"), ["6"]);
 }

@@ -12,6 +12,7 @@ use super::expiry::is_release;
 use super::heads::{Head, Heads};
 use super::index::{IndexBuilder, PartitionIndex};
 use super::letter::Letter;
+use super::passed::{Passed, Passes};
 use super::renames::Renames;
 use super::replaced::{Replaced, Sources};
 use super::scan::{append_all, append_one, end_of, for_each};
@@ -108,6 +109,7 @@ struct Subscription {
 struct Indexes {
     by_origin: BTreeMap<Key, PartitionIndex>,
     functions: TenantFunctions,
+    passes: Passes,
 }
 
 /// A group with unfinished letters, as returned by [`Letters::list`].
@@ -137,6 +139,7 @@ pub struct GroupLetters {
     /// The offset of its last letter in the dead-letter log.
     pub(super) last: Offset,
     pub(super) replaced: Option<Replaced>,
+    pub(super) passed: Option<Passed>,
 }
 
 impl GroupLetters {
@@ -172,7 +175,8 @@ impl From<&GroupLetters> for Whose {
     fn from(waiting: &GroupLetters) -> Self {
         let (origin, last) = (Arc::clone(&waiting.origin), (waiting.first.0, waiting.last));
         let (letters, is_source_replaced) = (waiting.letters, waiting.is_source_replaced());
-        let entry = Some(Listed { origin, last, letters, is_source_replaced });
+        let entry =
+            Some(Listed { origin, last, letters, is_source_replaced, passed: waiting.passed });
         Self { group: waiting.group.clone(), entry }
     }
 }
@@ -247,6 +251,7 @@ impl Letters {
                 let Some(state) = index.group(&group) else { continue };
                 let entry = GroupLetters {
                     origin: Arc::clone(&letter.origin),
+                    passed: indexes.passes.of(index, &group),
                     group,
                     kind: state.kind(),
                     letters: state.letters,
@@ -411,6 +416,7 @@ impl Letters {
             return Err(self.not_found(group));
         }
         self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
+        self.check_order(&entries)?;
         if entries.iter().any(|it| !it.kind.holds()) {
             let hint = "the key is not held, so newer records may have run; redrive or discard its letters";
             return Err(refused(hint).in_group(key));
@@ -515,10 +521,13 @@ impl Letters {
         control: impl Fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
         let Whose { group, entry } = whose;
-        if let Some(Listed { origin, last: (partition, _), letters, is_source_replaced }) = entry {
+        if let Some(Listed { origin, last: (partition, _), letters, is_source_replaced, passed }) =
+            entry
+        {
             if is_source_replaced && is_redrive(&control) {
                 return Err(self.source_replaced());
             }
+            self.refuse_passed(passed.filter(|_| is_redrive(&control)))?;
             let control = control(Target::Group(group), None).write(&origin);
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
@@ -545,6 +554,7 @@ impl Letters {
     ) -> Result<u64, Error> {
         if is_redrive(&control) {
             self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
+            self.check_order(&entries)?;
         }
         let records = entries.iter().map(|entry| {
             let control = control(Target::Group(entry.group.clone()), Some(entry.last.after()));
@@ -579,21 +589,28 @@ impl Letters {
     ) -> Result<u64, Error> {
         let (mut origins, mut sources) = (Vec::new(), Sources::default());
         for (partition, end) in self.ends().await? {
-            for (key, index) in self.indexes(partition, end, &mut sources, None).await?.by_origin {
+            let Indexes { by_origin, passes, .. } =
+                self.indexes(partition, end, &mut sources, None).await?;
+            for (key, index) in by_origin {
+                let passed = match &target {
+                    Target::All => index.groups().filter_map(|(it, _)| passes.of(&index, it)).min(),
+                    Target::Group(group) => passes.of(&index, group),
+                };
                 let letters = match &target {
                     Target::All => index.groups().map(|(_, state)| state.letters).sum(),
                     Target::Group(group) => index.group(group).map_or(0, |state| state.letters),
                 };
                 if letters > 0 {
-                    origins.push((key, partition, end, letters));
+                    origins.push((key, partition, end, passed, letters));
                 }
             }
         }
         if is_redrive(&control) {
             let replaced = sources.replaced();
             self.keep_redrivable(&mut origins, |(key, ..)| replaced.get(key).is_some())?;
+            self.refuse_passed(origins.iter().filter_map(|(.., passed, _)| *passed))?;
         }
-        for (key, partition, end, _) in &origins {
+        for (key, partition, end, ..) in &origins {
             let record = control(target.clone(), Some(*end)).write(key);
             append_one(&*self.log, *partition, record).await?;
         }
@@ -672,11 +689,12 @@ impl Letters {
             *heads = Heads::default();
         }
         let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        let (mut builders, mut functions) =
+        let (mut builders, mut functions, mut passes) =
             self.control_records(partition, from..to, sources).await?;
         if builders.keys().any(|key| self.renames.is_former(key.log)) {
             // The records before the first claim under a new identity were read under the former one.
-            (builders, functions) = self.control_records(partition, from..to, sources).await?;
+            (builders, functions, passes) =
+                self.control_records(partition, from..to, sources).await?;
         }
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
@@ -706,7 +724,7 @@ impl Letters {
             })
             .await?;
         }
-        Ok(Indexes { by_origin: indexes, functions })
+        Ok(Indexes { by_origin: indexes, functions, passes })
     }
 
     /// The first pass of a load: applies the control records in a span of `partition`.
@@ -715,11 +733,13 @@ impl Letters {
         partition: Partition,
         Range { start: from, end: to }: Range<Offset>,
         sources: &mut Sources,
-    ) -> Result<(BTreeMap<Key, IndexBuilder>, TenantFunctions), Error> {
+    ) -> Result<(BTreeMap<Key, IndexBuilder>, TenantFunctions, Passes), Error> {
         let (mut builders, mut functions) = (BTreeMap::new(), TenantFunctions::default());
+        let mut passes = Passes::default();
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some((key, control)) = ControlRecord::read(&stored) {
                 self.renames.note_control(&stored, key.log);
+                passes.note(&key, &stored);
                 let builder = builders.entry(key).or_insert_with_key(new_builder);
                 match control {
                     ControlRecord::Claimed { epoch } => {
@@ -736,7 +756,7 @@ impl Letters {
             }
         })
         .await?;
-        Ok((builders, functions))
+        Ok((builders, functions, passes))
     }
 
     /// Visits the unfinished letters in `partition`.

@@ -14,6 +14,7 @@
 //! - `replaced`: recognises the letters of a source log that was recreated or mirrored.
 //! - `survey`, `heard`: what a load need not read.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
+//! - `passed`: held groups that another client has passed.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
 //! - `admin`, `heads`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
@@ -30,6 +31,7 @@ mod heard;
 mod index;
 mod letter;
 mod load;
+mod passed;
 mod reconcile;
 mod redrivable;
 mod renames;
@@ -55,6 +57,7 @@ pub(crate) use load::{
     HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,
     retry_if_trimmed,
 };
+pub(crate) use passed::passed_mark;
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use renames::Renames;
 pub(crate) use replaced::{Replaced, ReplacedLetters, is_replaceable, with_logs};

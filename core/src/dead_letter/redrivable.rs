@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use super::admin::{GroupLetters, Letters};
 use super::letter::Letter;
 use super::load::{LoadRequest, Loader, read_offsets};
+use super::passed::Passed;
 use super::reconcile::{Loss, Reconciler};
 use super::renames::Renames;
 use super::scan::end_of;
@@ -52,6 +53,7 @@ impl Letters {
                 return Err(self.source_replaced());
             }
         }
+        self.check_order(groups)?;
         self.check_source(groups, source).await?;
         // A loss in any partition stops the consumer.
         let mut committed = Vec::new();
@@ -72,6 +74,27 @@ impl Letters {
                 Finding::Refused(hint) => hints.push(hint),
             }
         }
+        if hints.is_empty() { Ok(()) } else { Err(self.refused_redrive(hints.join("\n"))) }
+    }
+
+    /// Fails if a consumer has found that another client passed one of these groups. Call it before several redrives,
+    /// so that none is written.
+    #[doc(hidden)]
+    pub fn check_order<'a>(
+        &self,
+        groups: impl IntoIterator<Item = &'a GroupLetters>,
+    ) -> Result<(), Error> {
+        self.refuse_passed(groups.into_iter().filter_map(|it| it.passed))
+    }
+
+    pub(super) fn refuse_passed(
+        &self,
+        passed: impl IntoIterator<Item = Passed>,
+    ) -> Result<(), Error> {
+        let mut firsts = Vec::from_iter(passed);
+        firsts.sort_unstable();
+        firsts.dedup_by_key(|it| it.partition);
+        let hints: Vec<_> = firsts.into_iter().map(Passed::hint).collect();
         if hints.is_empty() { Ok(()) } else { Err(self.refused_redrive(hints.join("\n"))) }
     }
 
@@ -141,11 +164,7 @@ async fn compare(
     }
     let entries = groups.iter().filter_map(|it| loaded.index.group(&it.group));
     let first = entries.filter(|it| it.kind().holds()).map(|it| it.source).min();
-    Ok(first.filter(|first| !expects_letters && *first < progress.next).map(|first| {
-        Finding::Refused(format!(
-            "partition {partition}: another client has committed an offset beyond the parked records, or their log \
-             was restored, so newer records may have run; seek the partition to offset {first} to run them in order, \
-             or discard them; to accept another order, start the consumer and then redrive"
-        ))
-    }))
+    Ok(first
+        .filter(|first| !expects_letters && *first < progress.next)
+        .map(|offset| Finding::Refused(Passed { partition, offset }.hint())))
 }

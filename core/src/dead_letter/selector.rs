@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::index::Group;
+use super::passed::Passed;
 use crate::store::Key;
 use crate::types::{GroupKey, Offset, Partition};
 
@@ -38,6 +39,7 @@ pub(super) struct Listed {
     pub(super) last: (Partition, Offset),
     pub(super) letters: u64,
     pub(super) is_source_replaced: bool,
+    pub(super) passed: Option<Passed>,
 }
 
 impl Whose {

@@ -111,6 +111,9 @@ pub(crate) async fn redrive(
     if !selected.iter().all(|(_, it)| it.is_source_replaced()) {
         selected.retain(|(_, it)| !it.is_source_replaced());
     }
+    if let Some((log, _)) = selected.first() {
+        log.check_order(selected.iter().map(|(_, it)| it))?;
+    }
     if params.newest {
         return redrive_newest(selected).await;
     }
@@ -137,6 +140,9 @@ pub(crate) async fn discard(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
+    if let Some((log, _)) = selected.first() {
+        log.check_order(selected.iter().map(|(_, it)| it))?;
+    }
     if params.newest {
         return Err(Refusal::bad_request("`newest=true` applies only to a redrive"));
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
+use super::overtaken::is_any_overtaken;
 use super::report::{AFTER_A_COPY, report_loss, report_replaced};
 use crate::consumer::config::Config;
 use crate::consumer::driver::wait::retry;
@@ -13,8 +14,8 @@ use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, PartitionIndex, Reconciler,
     Renames, Resolution, Retired, Survey, Uncovered, append_one, end_of, finished_records,
-    is_replaceable, read_next, resolve, restore_skipped, retention_store, retire, retry_if_trimmed,
-    unfinished_letters, with_logs, with_tenant_function,
+    is_replaceable, passed_mark, read_next, resolve, restore_skipped, retention_store, retire,
+    retry_if_trimmed, unfinished_letters, with_logs, with_tenant_function,
 };
 use crate::log::{Batch, CleanupPolicy, Log, Position};
 use crate::membership::OutOfRange;
@@ -380,6 +381,16 @@ impl<'a> ClaimLoad<'a> {
         let mut redrives = index.give_up(epoch);
         redrives.retain(|(offset, ..)| passed.contains(offset));
         if redrives.is_empty() {
+            let held: HashMap<_, _> = index
+                .groups()
+                .filter(|(_, it)| passed.contains(&it.source))
+                .map(|(group, it)| (group.clone(), it.last_source))
+                .collect();
+            let search = || is_any_overtaken(engine, partition, &held, self.progress.next).boxed();
+            if self.io.retry_on_source(search).await? {
+                let mark = passed_mark(self.io.key, epoch, self.progress.next);
+                self.io.append(self.request.partition, mark).await?;
+            }
             let (log, keys) = (self.io.log_name(), passed.len() as u64);
             engine.warn(&Warning::ParkedKeysPassed { partition, log, keys, first });
             return Ok(false);
@@ -387,7 +398,7 @@ impl<'a> ClaimLoad<'a> {
         for (offset, group, control) in redrives {
             self.write_for_next_read(control).await?;
             let error = "its redrive is cancelled, because another client may have handled newer records of the key; \
-                         seek back to it, or redrive it again to accept that order"
+                         seek back to it"
                 .to_owned();
             engine.warn(&Warning::Failed {
                 partition,

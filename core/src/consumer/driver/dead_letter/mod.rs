@@ -4,6 +4,7 @@ mod claim;
 mod divert;
 mod expire;
 mod listen;
+mod overtaken;
 mod redrive;
 mod report;
 mod summarize;

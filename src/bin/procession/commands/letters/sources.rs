@@ -39,6 +39,7 @@ pub(super) async fn redrivable(
     let (replaced, list): (Vec<_>, Vec<_>) = list
         .into_iter()
         .partition(|it| it.is_source_replaced() || recreated.contains(&it.origin.log));
+    letters.check_order(&list)?;
     if replaced.is_empty() {
         return Ok((list, String::new()));
     }
