@@ -7,11 +7,11 @@ kind: ConfigMap
 metadata:
   name: billing-procession
 data:
-  # Create these topics first, the first two with retention.ms=-1.
-  # A request that times out may still run, so the service must check ce-fencingtoken.
+  # Replace this with the output of the command that also creates its topics:
+  #   procession init kafka://kafka:9092/orders --subscription billing
   procession.toml: |
-    concurrency = 64
     retry_for = "10m"
+    circuit_breaker = true
     turn_timeout = "25s"
     drain_within = "30s"
     portable_headers = true
@@ -45,24 +45,28 @@ spec:
     spec:
       # Above `drain_within` plus 20 s.
       terminationGracePeriodSeconds: 60
+      # With those of the containers, this meets the "restricted" Pod Security Standard. Your image needs a numeric USER.
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       # Kubernetes stops such a container last, so the service still answers while the consumer drains.
       initContainers:
         - name: billing
           image: registry.example.com/billing:1.0
           restartPolicy: Always
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       containers:
         - name: procession
           image: registry.example.com/procession:0.1.5
+          # [::] accepts IPv4 too. On nodes whose kernel has no IPv6, use 0.0.0.0.
           args:
             - consume
             - kafka://kafka:9092/orders
             - --subscription=billing
             - --http=http://localhost:8080/orders
             - --config=/etc/procession/procession.toml
-            - --admin=0.0.0.0:9464
+            - --admin=[::]:9464
             - --admin-peer=billing-peers:9464
             - --log-format=json
-          securityContext: {runAsNonRoot: true, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false}
+          securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: PROCESSION_ADMIN_URL, value: "127.0.0.1:9464"}
             - name: PROCESSION_ADMIN_TOKEN

@@ -84,8 +84,16 @@ impl<'de> serde::Deserialize<'de> for Location {
     }
 }
 
+/// Whether the text sets a password as the connection strings of libpq, JDBC, ODBC and .NET do.
+#[must_use]
+pub fn names_password(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let mut rests = ["password", "pwd"].into_iter().flat_map(|name| text.split(name).skip(1));
+    rests.any(|rest| rest.trim_start().starts_with('='))
+}
+
 fn has_password(text: &str) -> bool {
-    text.contains("password=") || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
+    names_password(text) || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
 }
 
 impl fmt::Display for Location {

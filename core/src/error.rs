@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::ids::{GroupKey, Offset, PartitionId};
+use crate::wording::{self, Remedy};
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -115,6 +116,7 @@ struct Inner {
     kind: ErrorKind,
     operation: Cow<'static, str>,
     hint: Option<Cow<'static, str>>,
+    remedy: Option<Remedy>,
     group: Option<GroupKey>,
     partition: Option<PartitionId>,
     /// The names of the subscription's logs, indexed by `LogId`, if there are several.
@@ -131,6 +133,7 @@ impl Error {
             kind,
             operation: operation.into(),
             hint: None,
+            remedy: None,
             group: None,
             partition: None,
             logs: None,
@@ -144,7 +147,21 @@ impl Error {
     /// kind.
     #[must_use]
     pub fn with_hint(self, hint: impl Into<Cow<'static, str>>) -> Self {
-        self.edit(|e| e.hint = Some(hint.into()))
+        self.edit(|e| (e.hint, e.remedy) = (Some(hint.into()), None))
+    }
+
+    /// Ends the hint with the name of a remedy. Call it after [`with_hint`](Self::with_hint).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_remedy(self, remedy: Remedy) -> Self {
+        self.edit(|e| e.remedy = Some(remedy))
+    }
+
+    /// The remedy that ends the hint.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        self.0.remedy
     }
 
     /// Adds the affected group.
@@ -239,7 +256,7 @@ impl fmt::Display for Error {
             write!(f, ": {}", path.display())?;
         }
         if let Some(group) = &e.group {
-            write!(f, ": key \"{group}\"")?;
+            write!(f, ": key \"{}\"", wording::key(group))?;
         }
         if let Some(id) = e.partition {
             let logs = e.logs.as_deref().unwrap_or_default();
@@ -252,9 +269,10 @@ impl fmt::Display for Error {
             write!(f, ": offset {offset}")?;
         }
         match &e.hint {
-            Some(hint) => write!(f, ": {hint}"),
-            None => write!(f, ": {}", e.kind),
+            Some(hint) => write!(f, ": {hint}")?,
+            None => write!(f, ": {}", e.kind)?,
         }
+        e.remedy.map_or(Ok(()), |remedy| write!(f, " {remedy}"))
     }
 }
 

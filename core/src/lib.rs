@@ -49,6 +49,7 @@ mod sync;
 #[cfg(feature = "opentelemetry")]
 mod trace_context;
 mod types;
+mod wording;
 
 #[cfg(feature = "json")]
 pub use codec::Json;
@@ -106,3 +107,5 @@ pub use types::{
     OneOrManyIntoIter, Partition, PartitionId, Permit, ProducerId, Progress, Ranges, Record,
     RecordId, RoutingEpoch, Sequence, Stored, Timestamp, UNKEYED_GROUP,
 };
+#[doc(hidden)]
+pub use wording::{Remedy, Wording};

@@ -102,7 +102,7 @@ fn warnings_that_only_tracing_reports_are_printed_and_the_others_only_once() {
     command.args(["consume", "log", "--subscription", "s", "--exec", "exit 65"]);
     let output = command.current_dir(dir.path()).output().unwrap();
     let message = String::from_utf8(output.stderr).unwrap();
-    assert!(message.contains("pass --park") && !message.contains("on_exhausted"), "{message}");
+    assert!(message.contains("pass --park") && message.contains("`on_exhausted`"), "{message}");
 
     let run = |options: &[&str]| {
         let output = consume(dir.path(), "127.0.0.1:0 --until-end").args(options).output().unwrap();

@@ -102,7 +102,12 @@ fn the_key_can_come_from_the_payload_and_a_tombstone_then_stops_the_consumer() {
     let tombstone = || folder.append("log", [Record::new("k", "").with_payload(None)]);
     tombstone();
     folder.append("log", [keyless(r#"{"id":3}"#)]);
-    folder.run(&consume).fails(&["offset 3", "`absent_key`", "procession skip"]);
+    folder.run(&consume).fails(&[
+        "offset 3",
+        "`absent_key`",
+        "tombstone",
+        "`ordering_payload = \"/id\"`",
+    ]);
     folder.ok("skip log --subscription s --partition 0 --offset 3 --execute");
     assert_eq!(folder.ok(&consume), "{\"id\":3}\n");
     tombstone();
@@ -133,5 +138,31 @@ fn the_configuration_is_read_as_windows_saves_it() {
         folder.write(name, bytes);
         let consume = format!("consume log --subscription {name} --until-end --config {name}");
         assert_eq!(folder.fields(&consume, "key"), json!(["7"]));
+    }
+}
+
+#[test]
+fn a_key_that_does_not_fit_the_setting_is_shown_with_it() {
+    let (folder, key) = (Folder::new(), r#"{"id":{"scale":0,"value":"Kg=="}}"#);
+    folder.send("log", &[(key, "1")]);
+    folder.write("c.toml", "ordering_key = 'json:'");
+    let ended = folder.run(&format!("{CONSUME} --config c.toml"));
+    ended.fails(&[key, "`ordering_key = \"json:\"`"]);
+    assert!(!ended.err.contains("procession skip"), "{ended:?}");
+}
+
+#[test]
+fn an_ordering_key_in_two_partitions_is_reported_once() {
+    let rows = Vec::from_iter((0..40).map(|n| format!("{n},{}\n", n % 5))).concat();
+    for (key, warnings) in [("order", 1), ("customer", 0)] {
+        let folder = Folder::new();
+        folder.pipe(format!("order,customer\n{rows}"), &format!("send log --key {key}")).ok();
+        folder.write("c.toml", "ordering_payload = '/customer'");
+        let ended = folder.run(&format!("{CONSUME} --config c.toml --exec true"));
+        assert_eq!(
+            ended.err.matches("also has records in partition").count(),
+            warnings,
+            "{ended:?}"
+        );
     }
 }

@@ -110,7 +110,7 @@ fn scripted(answers: Vec<(&'static str, Value)>) -> (String, JoinHandle<Vec<Stri
 }
 
 #[test]
-fn a_hung_key_is_explained_and_its_record_skipped_with_the_printed_command() {
+fn a_hung_key_is_explained_and_its_record_can_be_skipped() {
     let (folder, log) = with_records(&[("a", "hang"), ("a", "2")]);
     let replica = Replica::start(&log, "web-1");
     wait_until(|| replica.handle.counts().turns_open == 1);
@@ -121,7 +121,12 @@ fn a_hung_key_is_explained_and_its_record_skipped_with_the_printed_command() {
     let paused = folder.ok(&replica.admin("explain a"));
     assert!(paused.contains("running") && paused.contains("its key is paused"), "{paused}");
     paste(&folder, &paused, "to end the pause: ");
-    assert!(paste(&folder, &explained, "to drop this record: ").ends_with("offset 0: skipped\n"));
+    assert!(!explained.contains("skip") && !paused.contains("skip"), "it may wait for an outage");
+    assert!(
+        folder
+            .ok(&replica.admin("skip --partition 0 --offset 0 --execute"))
+            .ends_with("offset 0: skipped\n")
+    );
     replica.wait_for(&[1]);
 }
 
@@ -225,7 +230,7 @@ fn the_status_shows_owners_stuck_keys_tenants_and_silent_peers() {
         "its owner did not answer",
         "circuit open",
         "running for 5 min",
-        "skip --log=orders --partition 1 --offset 7 --execute",
+        "retry --force a",
     ] {
         assert_eq!(status.matches(part).count(), 1, "{part}: {status}");
     }

@@ -10,6 +10,7 @@ mod commands;
 mod consume;
 mod holds;
 mod http;
+mod init;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod keys;

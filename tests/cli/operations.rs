@@ -111,7 +111,6 @@ fn explain_skip_and_seek(
         json!(["unfinished", 2, 2])
     );
 
-    // The advice can be pasted.
     let advice = folder.ok(&explain);
     // The consumer may stop before the other key has started.
     let committed = if done.contains(&1) { 2 } else { 1 };
@@ -123,7 +122,11 @@ fn explain_skip_and_seek(
     ] {
         assert!(advice.contains(stage), "{advice}");
     }
-    let skip = advice.split_once("run: procession ").unwrap().1.trim_end();
+    assert!(
+        !advice.contains("skip"),
+        "the stored state does not show that the record is the cause"
+    );
+    let skip = &format!("skip {log} {of} --partition 0 --offset 2");
     assert!(folder.ok(skip).contains("offset 2: bad \\u{1b}[2J\ndry run"));
     assert_eq!(folder.fields(&explain, "head/offset"), json!([2]));
     assert_eq!(

@@ -71,3 +71,24 @@ fn other_formats_are_named() {
 fn a_row_of_millions_of_fields_is_refused_before_it_is_split() {
     assert_refused(format!("id,v\na,1\n{}\n", ",".repeat(2_000_000)), &["line 3", "fields"]);
 }
+
+#[test]
+fn utf16_needs_no_mark_and_a_drawn_table_is_named() {
+    let folder = Folder::new();
+    for name in ["ORDER", "Sku", "PAR", "номер", "注文", "Größe"] {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes =
+                Vec::from_iter(format!("{name},k\r\né,1\r\n").encode_utf16().flat_map(unit));
+            assert!(
+                folder.pipe(bytes, &format!("send log --key {name}")).ok().contains("1 record")
+            );
+        }
+    }
+    // Its first four bytes are also a line of ASCII, after which a pipe must not wait.
+    let bytes = Vec::from_iter("上海,k\r\né,1\r\n".encode_utf16().flat_map(u16::to_le_bytes));
+    folder.pipe(bytes, "send log --key k").fails(&["UTF-16 without a byte order mark"]);
+    for table in [" k | n\n---+---\n a | 1\n(1 row)\n", " k\n---\n a\n b\n(2 rows)\n"] {
+        folder.write("table", table);
+        folder.run("send log --key k --file table").fails(&["psql --csv", "Sent 0"]);
+    }
+}

@@ -35,8 +35,9 @@ impl Access {
         let keys: Vec<_> = partitions.map(|partition| self.key(partition)).collect();
         if self.is_own_store && is_elsewhere(&*self.store, &keys).await? {
             return Err(self.error(ErrorKind::Unsupported, action).with_hint(
-                "it last ran with a custom store, and would not see a change of the log's own; call \
-                 `SubscriptionOffsets::new(name, log, store)` with the store that it will use",
+                "it last ran with a custom store, and would not see a change of the log's own; use `procession \
+                 admin` while it runs, or in Rust call `SubscriptionOffsets::new(name, log, store)` with the store \
+                 that it will use",
             ));
         }
         Ok(())

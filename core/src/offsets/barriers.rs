@@ -128,7 +128,7 @@ impl<'a> Planned<'a> {
             };
             let cause = match previous.filter(|offset| !is_finished(*offset)) {
                 Some(offset) => format!(
-                    "waits for offset {offset} of partition {partition}; finish or skip that record first"
+                    "waits for offset {offset} of partition {partition}; let that record finish first"
                 ),
                 None if progress.has_parked_groups() => format!(
                     "may wait for parked records in partition {partition}; first redrive or discard the keys that \

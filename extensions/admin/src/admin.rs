@@ -242,7 +242,8 @@ impl Admin {
                 ErrorKind::Config,
                 format!("serve the admin routes on {remote}"),
             )
-            .with_hint("other hosts can reach this address; set a token, or use 127.0.0.1"));
+            .with_hint("other hosts can reach this address; use 127.0.0.1, or set a token (in the CLI, set \
+                 PROCESSION_ADMIN_TOKEN or pass --admin-token-file)"));
         }
         let access = Access::new(self.token.as_deref(), &self.hosts, remote.is_none())?;
         let forwarder = self.forwarder()?;

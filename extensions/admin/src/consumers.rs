@@ -50,9 +50,10 @@ impl Consumers {
         match (name, &self.0[..]) {
             (_, []) => Err(Refusal::new(StatusCode::NOT_FOUND, "this process has no consumer")),
             (None, [only]) => Ok(&only.handle),
-            (None, _) => {
-                Err(Refusal::bad_request(format!("set `consumer` to one of: {}", names())))
-            }
+            (None, _) => Err(Refusal::bad_request(format!(
+                "set `consumer` (--consumer) to one of: {}",
+                names()
+            ))),
             (Some(name), _) => self
                 .iter()
                 .find_map(|(it, handle)| (it == name).then_some(handle))

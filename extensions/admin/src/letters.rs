@@ -29,6 +29,8 @@ pub(crate) struct Totals {
     name: GroupKey,
     groups: usize,
     dead_letters: u64,
+    /// Those of the keys whose redrive is requested.
+    redriving: u64,
     /// Of the key that failed last.
     last_error: Value,
 }
@@ -42,6 +44,7 @@ pub(crate) fn by_tenant(all: &[(Letters, GroupLetters)]) -> Vec<Totals> {
             name: own[0].tenant.clone()?,
             groups: own.len(),
             dead_letters: own.iter().map(|it| it.letters).sum(),
+            redriving: own.iter().filter(|it| it.ordered).map(|it| it.letters).sum(),
             last_error: json!(own[0].head.error),
         })
     };

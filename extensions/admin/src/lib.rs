@@ -50,7 +50,8 @@
 //!   pause or limits of its own. Any request with a `tenant` gets a 400 if the consumer has none.
 //! - `/api/key-format` returns the `key_format` of `procession consume`, which `procession admin` then uses.
 //! - `/api/dead-letters` takes `limit` (default 100), `key`, `log` and `tenant`. It returns the `groups` that
-//!   have dead letters, parked ones first, their `total` and their `dead_letters`. `tenants` has
+//!   have dead letters, parked ones first, their `total`, their `dead_letters`, and how many of those are
+//!   `redriving`. `tenants` has
 //!   these counts for up to 100 tenants, whatever the request selects. It reads the whole dead-letter log.
 //!
 //! # Actions

@@ -14,7 +14,7 @@ pub(crate) fn require_tenants(handle: &Handle) -> Result<(), Refusal> {
 pub(crate) fn require_controls(handle: &Handle) -> Result<(), Refusal> {
     if handle.stored_controls().is_none() {
         let message = "nothing was changed, because the consumer has no log to store limits in; \
-                       name one with `ConsumerBuilder::controls`";
+                       name one with the setting `controls`";
         return Err(Refusal::new(StatusCode::CONFLICT, message));
     }
     Ok(())

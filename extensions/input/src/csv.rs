@@ -142,6 +142,13 @@ impl Table {
                 lines.notes.add(Note::Rule, line.number, &line.text);
                 continue;
             }
+            if suspect::is_row_count(&line.text) {
+                let cause = format!(
+                    "{} ends a table that a database client has drawn, which is not CSV; export it as `psql --csv` does",
+                    excerpt(&line.text)
+                );
+                return Err(Error::malformed(line.number, cause));
+            }
             let mut values = self.splitter.split(&line, || {
                 spans_lines = true;
                 Ok(lines.next_line()?.map(|line| line.text))

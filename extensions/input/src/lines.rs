@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::error::{Error, ErrorKind};
 use crate::magic;
@@ -47,11 +47,7 @@ impl<R: Read> Lines<R> {
         if let Some(what) = magic::unreadable(&start) {
             return Err(Error::malformed(1, format!("the input is {what}")));
         }
-        let detected = match start[..] {
-            [1..=255, 0, 1..=255, 0] => UTF_16LE,
-            [0, 1..=255, 0, 1..=255] => UTF_16BE,
-            _ => UTF_8,
-        };
+        let detected = magic::utf16(&start).unwrap_or(UTF_8);
         Ok(Self {
             input: BufReader::with_capacity(64 << 10, Cursor::new(start).chain(input)),
             decoder: encoding.unwrap_or(detected).new_decoder(),
@@ -125,7 +121,7 @@ impl<R: Read> Lines<R> {
                 State::Reading => {}
                 State::Ended => return Ok(false),
                 State::Invalid if line.contains(|c: char| c.is_ascii_control() && c != '\t') => {
-                    let cause = "the input is binary data; expected CSV or JSON Lines";
+                    let cause = "the input is binary data, or UTF-16 without a byte order mark; expected CSV or JSON Lines in UTF-8";
                     return Err(Error::malformed(self.number, cause));
                 }
                 State::Invalid => {

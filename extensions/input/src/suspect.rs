@@ -33,6 +33,14 @@ pub(crate) fn is_rule(line: &str, separator: u8) -> bool {
         && ["--", "==", "__"].iter().any(|stroke| line.contains(stroke))
 }
 
+/// Whether the line is a footer such as `(1 row)` or `(3 rows affected)`.
+pub(crate) fn is_row_count(line: &str) -> bool {
+    let words = line.trim().strip_prefix('(').and_then(|it| it.strip_suffix(')')?.split_once(' '));
+    words.is_some_and(|(count, noun)| {
+        count.parse::<u64>().is_ok() && matches!(noun.trim_end_matches(" affected"), "row" | "rows")
+    })
+}
+
 /// Why a row with the header's width may be misread. `key` is its first required field.
 pub(crate) fn note(values: &[String], key: Option<&str>) -> Option<Note> {
     let mut labels =

@@ -1,6 +1,7 @@
 //! The list of commands, the global options and the top-level help.
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use procession::location::names_password;
 
 use crate::commands;
 use crate::commands::letters::{self, Kind};
@@ -38,6 +39,7 @@ pub(crate) struct Cli {
 enum Command {
     Send(commands::send::Args),
     Cat(commands::cat::Args),
+    Init(commands::init::Args),
     Consume(Box<commands::consume::Args>),
     Status(commands::status::Args),
     Explain(commands::explain::Args),
@@ -74,6 +76,7 @@ impl Cli {
             Command::Send(args) => commands::send::run(args, out).await,
             Command::Cat(args) => commands::cat::run(args, out).await,
             Command::Consume(args) => commands::consume::run(*args, out).await,
+            Command::Init(args) => commands::init::run(args, out).await,
             Command::Plan(args) => commands::plan::run(&args, out),
             Command::Completions(args) => commands::completions::run(&args, definition(), out),
             Command::Status(args) => commands::status::run(args, out).await,
@@ -112,12 +115,15 @@ fn hide_secrets(mut error: clap::Error) -> clap::Error {
         if let Some(Value::String(text)) = error.get(kind)
             && let Some((scheme, rest)) = text.split_once(':')
             && rest.contains(['@', '?'])
+            && !names_password(scheme)
         {
             error.insert(kind, Value::String(format!("{scheme}:…")));
             error.remove(Kind::Suggested);
         }
         if let Some(Value::String(text)) = error.get(kind)
-            && ((is_property && kind == Kind::InvalidValue) || sets_secret(text))
+            && ((is_property && kind == Kind::InvalidValue)
+                || sets_secret(text)
+                || names_password(text))
         {
             error.insert(kind, Value::String("(hidden)".to_owned()));
             error.remove(Kind::Suggested);
@@ -133,7 +139,7 @@ pub(crate) fn hide_passwords(message: String) -> String {
         let option = argument.strip_prefix("--").and_then(|it| it.split_once('='));
         let value = option.map_or(&*argument, |(_, value)| value);
         let login = value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
-        match login.is_some_and(|(login, _)| login.contains(':')) || value.contains("password=") {
+        match login.is_some_and(|(login, _)| login.contains(':')) || names_password(value) {
             true => message.replace(value, "(a connection string)"),
             false => message,
         }

@@ -23,3 +23,9 @@ impl From<&str> for CliError {
         Self(message.to_owned())
     }
 }
+
+impl From<procession::Error> for CliError {
+    fn from(error: procession::Error) -> Self {
+        Self(error.to_string())
+    }
+}

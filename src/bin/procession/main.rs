@@ -10,6 +10,7 @@ mod error;
 mod key_format;
 mod location;
 mod output;
+mod size;
 mod stop;
 mod text_file;
 
@@ -17,6 +18,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     stop::exit_on_signal_as_init();
+    output::wording::install();
     output::logging::install(args::hide_passwords);
     match futures::executor::block_on(args::parse().run()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -6,6 +6,15 @@ use std::path::Path;
 
 /// Accepts UTF-8, and UTF-16 with a byte order mark, which Windows PowerShell writes. The error is only the cause.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, String> {
+    read_or(path, bytes_max, |_| None)
+}
+
+/// Like [`read`], with a decoder for other files.
+pub(crate) fn read_or(
+    path: &Path,
+    bytes_max: u64,
+    decode: fn(&[u8]) -> Option<String>,
+) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(bytes_max + 1).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? as u64 > bytes_max {
@@ -14,7 +23,7 @@ pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, String> {
     let text = match &bytes[..] {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
+        _ => String::from_utf8(bytes).map_or_else(|it| decode(it.as_bytes()), Some),
     };
     let text =
         text.filter(|it| !it.contains('\0')).ok_or("it is not UTF-8; save it in that encoding")?;

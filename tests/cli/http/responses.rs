@@ -238,3 +238,14 @@ fn a_receiver_can_refuse_a_request_that_timed_out() {
         assert_eq!(server.requests()[1].header("ce-attempt"), "2");
     }
 }
+
+#[test]
+fn the_error_text_of_a_service_is_shown_unchanged() {
+    const TEXT: &str = r#"key "7" is over its `budget` or `batch`; set `on_exhausted`"#;
+    let (folder, server) = (Folder::new(), Server::start(|_| reply(422, "", TEXT)));
+    folder.send("log", &[("a", "1")]);
+    for options in ["--key-format long", "--key-format long --park parked"] {
+        let ended = to_end(&folder, &server, options);
+        assert!(ended.err.contains(TEXT) && ended.err.contains("key \"hex:61\""), "{ended:?}");
+    }
+}

@@ -20,8 +20,9 @@ fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
     };
     for (script, message) in [
         ("echo s3cret; echo s3cret >&2; exit 3", "exit status: 3"),
-        ("echo s3cret", "must print a JWT"),
-        (r#"echo '{"token":"s3cret","expires_in":"soon"}'"#, "must print a JWT"),
+        ("echo no s3cret", "must print only a token"),
+        ("echo null", "must print only a token"),
+        (r#"echo '{"token":"s3cret","expires_in":"soon"}'"#, "must print only a token"),
         ("yes s3cret", "more than 65536 bytes"),
         // Its claims are {"exp":1}.
         ("echo e30.eyJleHAiOjF9.s3cret", "expired"),
@@ -35,17 +36,28 @@ fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
             "--oauth-command",
         ),
         ("sasl.jaas.config=a.PlainLoginModule required password=\"s3cret;", "`sasl.password`"),
-        ("ssl.truststore.password=s3cret", "`ssl.ca.location`"),
+        ("ssl.truststore.password=s3cret\nssl.truststore.location=a.jks", "`ssl.ca.location`"),
         ("security.protocol=SASL_SSL sasl.password=s3cret", "its own line"),
         (
             "security.protocol=SASL_SSL\nsasl.jaas.config=a.PlainLoginModule required username=a password=s3cret;",
             "set `sasl.mechanism`",
         ),
         ("partitioner=random", "consistent_random"),
-        ("group.id=billing", "--subscription"),
+        ("ssl.enabled.protocols=TLSv1.3", "MinProtocol"),
     ] {
         refuses("--properties file", properties, message);
     }
+    refuses("-X group.id=billing", "", "--subscription");
+    let bad = [
+        "securty.protocol",
+        "acks",
+        "auto.offset.reset",
+        "ssl.engine.factory.class",
+        "partitioner.class",
+    ];
+    folder.write("file", bad.map(|name| format!("{name}=latest\n")).concat());
+    let log = format!("kafka://{}/t", silent.local_addr().unwrap());
+    folder.run(&format!("consume {log} --subscription s --properties file")).fails(&bad);
     refuses("-X security.protocol=SASL_SSL,sasl.password=s3cret", "", "its own -X");
     for property in ["sasl.password:s3cret", "sasl.password:s3cret==", "a=b sasl.password=s3cret"] {
         let ended = folder.run(&format!("cat log -X {property}"));
@@ -55,7 +67,7 @@ fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_key_of_another_partitioner_is_explained_and_send_warns() {
+fn a_key_of_another_partitioner_is_explained_and_send_refuses_it() {
     let (folder, name) = (Folder::new(), topic("cli-crc"));
     let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
     folder.ok(&format!(
@@ -114,4 +126,73 @@ fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
     controls.create(1.try_into().unwrap(), 1).connect_blocking().unwrap();
     folder.write("c.toml", format!("controls = 'kafka://{brokers}/{group}-controls'"));
     folder.refuses(&format!("{pattern} --config c.toml"), 1, "the log of `controls`");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn send_follows_the_partitioner_that_a_topic_began_with() {
+    let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
+    let send = format!("send kafka://{brokers}/{} --key k", topic("cli-crc"));
+    let keys = |prefix| {
+        format!("k\n{}", Vec::from_iter((0..600).map(|n| format!("{prefix}{n}\n"))).concat())
+    };
+    let right = "-X partitioner=consistent_random";
+    folder.write("in.csv", keys("a"));
+    folder.ok(&format!("{send} --file in.csv {right}"));
+    folder.run(&format!("{send} --file in.csv")).fails(&[right, "Sent 0"]);
+    folder.pipe(keys("b") + "a599\n", &send).fails(&[right, "Sent 0"]);
+    for _ in 0..2 {
+        let ended = folder.pipe(keys("b"), &send);
+        assert!(ended.code == Some(0) && ended.err.contains(right), "{ended:?}");
+    }
+    let ended = folder.pipe(keys("a"), &format!("{send} {right}"));
+    assert!(ended.code == Some(0) && !ended.err.contains("murmur2"), "{ended:?}");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_list_has_a_status_and_a_local_park_log_a_warning() {
+    let (folder, a, b) = (Folder::new(), topic("cli-a"), topic("cli-b"));
+    let of = format!("kafka://{}/{a},{b} --subscription {a}", variable("PROCESSION_KAFKA"));
+    assert!(
+        folder.run(&format!("consume {of} --until-end --park parked")).err.contains("local folder")
+    );
+    // `run` reads standard error last, and this fills its pipe.
+    let output = folder.command(&format!("status {of} -X debug=broker")).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("CONNECT"), "{output:?}");
+    assert_eq!(folder.run(&format!("status {of} --json")).column("log_name"), [&*a, &a, &b, &b]);
+}
+
+#[cfg(feature = "kafka-ssl")]
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_token_command_replaces_the_login_of_java() {
+    use base64::Engine as _;
+
+    let encode = |json| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json);
+    let token = format!(
+        "{}.{}.",
+        encode(r#"{"alg":"none"}"#),
+        encode(r#"{"sub":"reader","exp":4000000000}"#)
+    );
+    let (folder, roots) =
+        (Folder::new(), std::fs::read_to_string(variable("PROCESSION_KAFKA_CA")).unwrap());
+    let properties = [
+        "security.protocol=SASL_SSL",
+        "sasl.mechanism=OAUTHBEARER",
+        "sasl.login.callback.handler.class=a.Handler",
+        "sasl.oauthbearer.token.endpoint.url=file:token",
+        "sasl.jaas.config=a.OAuthBearerLoginModule required clientId='a' extension_pool='b';",
+        &format!("ssl.truststore.certificates={}", roots.replace('\n', " \\\n  ")),
+    ];
+    folder.write("file", properties.join("\n"));
+    let log = format!("kafka://{}/{}", variable("PROCESSION_KAFKA_SECURE"), topic("open-token"));
+    let cat = format!("cat {log} --properties file --oauth-command cat<token");
+    for output in [format!("{token:?}"), format!(r#"{{"accessToken":{token:?}}}"#)] {
+        folder.write("token", output);
+        folder.ok(&cat);
+    }
+    // It reaches the broker, which accepts only JWTs.
+    folder.write("token", "opaque");
+    folder.run(&cat).fails(&["invalid_token"]);
 }

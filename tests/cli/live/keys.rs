@@ -40,6 +40,14 @@ fn the_status_names_the_first_parked_keys_and_counts_the_others() {
     assert_eq!(rows.count(), 10, "{status}");
     assert_eq!(status.matches("last error: ").count(), 10, "{status}");
     assert!(status.contains("and 2 more keys\n"), "{status}");
+    assert!(status.contains("redrive --all"), "{status}");
+    folder.ok(&replica.admin("pause --all"));
+    folder.ok(&replica.admin("redrive --all"));
+    let status = folder.ok(&replica.admin("status"));
+    assert!(
+        status.contains("redrive is in progress") && !status.contains("after fixing"),
+        "{status}"
+    );
 }
 
 #[test]
@@ -51,6 +59,7 @@ fn a_record_that_blocks_its_partition_is_listed_once() {
     let status = || folder.ok(&replica.admin("status"));
     wait_until(|| status().contains("retry a"));
     assert_eq!(status().matches("to drop this record").count(), 1);
+    assert!(paste(&folder, &status(), "to drop this record: ").ends_with("offset 0: skipped\n"));
 }
 
 #[test]

@@ -176,3 +176,56 @@ fn a_role_that_does_not_see_the_tables_installs_no_others() {
         .fails(&["exist in schema events"]);
     assert_eq!(psql(&url, "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
 }
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn commands_that_write_migrate_old_tables() {
+    let folder = Folder::new();
+    for words in [
+        "parked redrive --all --log",
+        "dead discard --all --yes --log",
+        "remove-subscription --subscription s --execute",
+        "retention --retain-for 1d",
+        "resize --partitions 2",
+        "init --subscription s",
+    ] {
+        let url = database(3);
+        let ended = folder.run(&format!("{words} {url}?log=orders"));
+        assert_eq!(psql(&url, VERSION), migrations().len().to_string(), "{words}: {ended:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn the_roles_of_the_guide_and_init_need_no_superuser() {
+    let (folder, url) = (Folder::new(), database(0));
+    let owner = url.rsplit('/').next().unwrap();
+    psql(
+        &url,
+        &format!("CREATE ROLE {owner} LOGIN CREATEROLE; ALTER DATABASE {owner} OWNER TO {owner}"),
+    );
+    let url_of = |suffix| url.replacen("postgres@", &format!("{owner}{suffix}:secret@"), 1);
+    let guide = include_str!("../../../docs/postgres-operations.md");
+    let section = guide.split_once("## Use least privilege").unwrap().1;
+    let run_block = |number| {
+        let sql = section.split("<<'SQL'").nth(number).unwrap().split("\nSQL").next().unwrap();
+        // Roles belong to the whole server.
+        folder.write(
+            "sql",
+            sql.replace(" migrator", &format!(" {owner}_migrator"))
+                .replace(" app", &format!(" {owner}_app")),
+        );
+        let mut psql = psql_command(&url_of(""), "");
+        assert!(
+            psql.args(["-v", "ON_ERROR_STOP=1", "-f"])
+                .arg(folder.path("sql"))
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    run_block(1);
+    folder.ok(&format!("migrate {}", url_of("_migrator")));
+    run_block(2);
+    crate::init::check(&folder, &format!("{}?log=orders", url_of("_app")), "billing");
+}

@@ -14,7 +14,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use procession_core::{Error, ErrorKind, Offset};
+use procession_core::{Error, ErrorKind, Offset, Remedy};
 
 use crate::api::handles::Handles;
 use crate::api::log::FileLog;
@@ -263,10 +263,9 @@ impl<'a> Backup<'a> {
         let verified = check_segment(&bytes, &segment.header, meta);
         if verified.end < end as usize && !self.stream.skip_corruption {
             return Err(self.error(ErrorKind::Corrupt).at_path(&segment.path).with_hint(format!(
-                "the file is damaged at byte {}; restore it from an older backup, or open with \
-                 `skip_corruption(true)` to copy it unchanged",
+                "the file is damaged at byte {}; restore it from an older backup, or copy it unchanged using",
                 verified.end
-            )));
+            )).with_remedy(Remedy::SkipCorruption));
         }
         let path = self.folder.segment(segment.id());
         let copy = self.disk.open(&path, true).map_err(|e| system(OPERATION, &path, e))?;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use procession_core::{
-    Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Progress, spawn_blocking,
+    Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Progress, Remedy,
+    spawn_blocking,
 };
 
 use crate::progress::Snapshot;
@@ -28,11 +29,12 @@ impl StoreSnapshot {
             let snapshot = Snapshot::read(&stream.folder, stream.log)?;
             match snapshot.damage.filter(|_| !stream.skip_corruption) {
                 None => Ok(Self(Arc::new(snapshot.progress))),
-                Some((path, _, cause)) => {
-                    Err(Error::new(ErrorKind::Corrupt, OPERATION).at_path(path).with_hint(format!(
-                        "{cause}; restore it from a backup, or open with `skip_corruption(true)`"
-                    )))
-                }
+                Some((path, _, cause)) => Err(Error::new(ErrorKind::Corrupt, OPERATION)
+                    .at_path(path)
+                    .with_hint(format!(
+                        "{cause}; restore it from a backup, or accept the loss using"
+                    ))
+                    .with_remedy(Remedy::SkipCorruption)),
             }
         })
         .await

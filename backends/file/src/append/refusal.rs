@@ -28,8 +28,8 @@ pub(crate) fn validate(
         Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
     } else if size > max && !fits_as_letter(stream, record) {
         let hint = format!(
-            "the record has {size} bytes, but the limit is {max}; raise `record_bytes_max` or \
-             store the payload elsewhere"
+            "the record has {size} bytes, but the limit is {max}; store the payload elsewhere, or raise \
+             `record_bytes_max` in Rust"
         );
         Error::new(ErrorKind::TooLarge, operation()).with_hint(hint)
     } else if level > Durability::Synced {

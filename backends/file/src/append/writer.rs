@@ -406,7 +406,7 @@ impl Writer {
         if let Some(needed) = self.maintenance.rules().space_needed(segment_bytes) {
             error = error.with_hint(format!(
                 "the disk is full; with `segment_bytes({segment_bytes})` retention needs {} MiB \
-                 for segments, plus those with unfinished records (see `subscriptions()`); free \
+                 for segments, plus those with unfinished records (see `procession status`); free \
                  some space, or lower `segment_bytes` or the retention limits",
                 needed.div_ceil(1 << 20)
             ));

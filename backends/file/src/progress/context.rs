@@ -67,13 +67,13 @@ impl RetentionContext {
         let error = |kind| Error::new(kind, format!("remove subscription \"{name}\""));
         if unknown {
             return Err(error(ErrorKind::NotFound).with_hint(
-                "the subscription has no progress in this log; `subscriptions()` lists those that \
+                "the subscription has no progress in this log; `procession status` lists those that \
                  do",
             ));
         }
         if !force && self.membership.members(name) > 0 {
             return Err(error(ErrorKind::Locked).with_hint(
-                "the subscription has a live member in this process; shut it down first, or call \
+                "the subscription has a live member in this process; shut it down first, or in Rust call \
                  `remove_subscription_by_force`",
             ));
         }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use procession_core::{Error, ErrorKind, Key};
+use procession_core::{Error, ErrorKind, Key, Remedy};
 
 use super::format::{self, FILE_HEADER, FileHeader, Frame, FrameKind};
 use crate::disk::{DiskFile, read_full, read_whole, write_all, zero_fill};
@@ -168,10 +168,9 @@ impl Files {
                     return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                         .at_path(&paths[at])
                         .with_hint(
-                            "the file is truncated; restore it from a backup, or open with \
-                             `skip_corruption(true)` to continue with the remaining progress \
-                             (records may be redelivered)",
-                        ));
+                            "the file is truncated; restore it from a backup, or continue with the remaining \
+                             progress (records may be redelivered) using",
+                        ).with_remedy(Remedy::SkipCorruption));
                 }
                 if truncated || (size < bytes_min && size != durable) {
                     tracing::warn!(
@@ -185,18 +184,16 @@ impl Files {
                 loaded.map_err(|byte| {
                     Error::new(ErrorKind::Corrupt, OPERATION).at_path(&paths[at]).with_hint(format!(
                         "synced data is damaged at byte {byte}; restore the file from a backup, \
-                         or open with `skip_corruption(true)` to drop the damaged commits \
-                         (records may be redelivered)"
-                    ))
+                         or drop the damaged commits (records may be redelivered) using"
+                    )).with_remedy(Remedy::SkipCorruption)
                 })?;
             }
             (None, Some(at)) if !skip_corruption => {
                 return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                     .at_path(&paths[at])
                     .with_hint(
-                        "the header is damaged; restore the file from a backup, or open with \
-                         `skip_corruption(true)` to discard all progress",
-                    ));
+                        "the header is damaged; restore the file from a backup, or discard all progress using",
+                    ).with_remedy(Remedy::SkipCorruption));
             }
             // Once the log has records, one of the files always has a valid header.
             (None, None) if begun && !skip_corruption => {
@@ -204,9 +201,8 @@ impl Files {
                     .at_path(&folder.path)
                     .with_hint(
                         "the log has records, but the active progress file (\"progress.a\" or \
-                         \"progress.b\") is missing or empty; restore both from a backup, or open \
-                         with `skip_corruption(true)` to discard all progress",
-                    ));
+                         \"progress.b\") is missing or empty; restore both from a backup, or discard all progress using",
+                    ).with_remedy(Remedy::SkipCorruption));
             }
             _ if begun => tracing::warn!(
                 folder = %folder.path.display(),

@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, Remedy};
 
 use super::blocks::Blocks;
 use super::scan::{Scan, ScanError};
@@ -396,9 +396,9 @@ impl Follower {
                         .at_path(&segment.path)
                         .with_hint(format!(
                             "synced data is damaged at byte {damaged}; restore the file from a \
-                             backup, or open with `skip_corruption(true)` to skip the damaged \
-                             records"
-                        )));
+                             backup, or skip the damaged records using"
+                        ))
+                        .with_remedy(Remedy::SkipCorruption));
                 }
             }
         };

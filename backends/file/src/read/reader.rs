@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use procession_core::{
-    Barrier, Budget, Chunk, Error, ErrorKind, Offset, Partition, PartitionId, Timestamp, Want,
+    Barrier, Budget, Chunk, Error, ErrorKind, Offset, Partition, PartitionId, Remedy, Timestamp,
+    Want,
 };
 
 use super::blocks::Blocks;
@@ -206,11 +207,10 @@ impl Reader {
                 }
                 Err(ScanError::Damaged(at)) => {
                     let hint = format!(
-                        "the file is damaged at byte {at}; restore it from a backup, or open with \
-                         `skip_corruption(true)` to skip the damaged records"
+                        "the file is damaged at byte {at}; restore it from a backup, or skip the damaged records using"
                     );
                     let error = self.source.error(ErrorKind::Corrupt).at_path(&segment.path);
-                    return Err(error.with_hint(hint).into());
+                    return Err(error.with_hint(hint).with_remedy(Remedy::SkipCorruption).into());
                 }
                 Err(ScanError::System(e)) => {
                     return Err(self.source.system(e, &segment.path).into());

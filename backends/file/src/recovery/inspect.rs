@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, Remedy};
 
 use super::scan::{scan, torn_bytes};
 use crate::disk::{DiskFile, read_full, read_whole};
@@ -51,9 +51,8 @@ impl Inspector<'_> {
             Err(BadSegment::Damaged) => {
                 return Err(self.error(ErrorKind::Corrupt).at_path(path).with_hint(
                     "the segment header is damaged or truncated; restore the file from a backup, \
-                     or delete it and open with `skip_corruption(true)` to continue without its \
-                     records",
-                ));
+                     or delete it and continue without its records using",
+                ).with_remedy(Remedy::SkipCorruption));
             }
         };
         if header.log != self.log || header.id != id {
@@ -143,8 +142,8 @@ impl Inspector<'_> {
         }
         Err(self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(format!(
             "the segment is truncated to {size} of at least {end} bytes; restore the file from a \
-             backup, or open with `skip_corruption(true)` to continue without the lost records"
-        )))
+             backup, or continue without the lost records using"
+        )).with_remedy(Remedy::SkipCorruption))
     }
 
     /// The segments were written after a resize that the metadata does not list.
@@ -158,14 +157,16 @@ impl Inspector<'_> {
     pub(crate) fn missing(&self, id: u64) -> Error {
         let hint = if progress::exists(self.folder, self.log) {
             "the segment is missing and was not removed by retention; restore it from a backup, \
-             or open with `skip_corruption(true)` to continue without its records"
+             or continue without its records using"
         } else {
             "the segment is missing, and the progress file that lists removed segments \
              (\"progress.a\" or \"progress.b\") is missing or damaged; restore the files from a \
-             backup, or open with `skip_corruption(true)` to continue without these records and \
-             without any progress"
+             backup, or continue without these records and without any progress using"
         };
-        self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(hint)
+        self.error(ErrorKind::Corrupt)
+            .at_path(self.folder.segment(id))
+            .with_hint(hint)
+            .with_remedy(Remedy::SkipCorruption)
     }
 
     /// Segment `id` is missing, and no other one holds the offsets to continue from.

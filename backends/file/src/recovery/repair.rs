@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use procession_core::{Error, ErrorKind, Sequence};
+use procession_core::{Error, ErrorKind, Remedy, Sequence};
 
 use super::in_place::rewrite_in_place;
 use super::inspect::{Inspector, OPERATION};
@@ -491,11 +491,15 @@ impl Recovery<'_> {
         while scanned.end < scanned.proven {
             let from = scanned.end;
             if !self.files.skip_corruption {
-                return Err(self.files.error(ErrorKind::Corrupt).at_path(path).with_hint(format!(
-                    "synced data is damaged at byte {from}; restore the file from a backup, or \
-                     open with `skip_corruption(true)` to quarantine the damaged records and \
-                     continue without them"
-                )));
+                return Err(self
+                    .files
+                    .error(ErrorKind::Corrupt)
+                    .at_path(path)
+                    .with_hint(format!(
+                        "synced data is damaged at byte {from}; restore the file from a backup, or \
+                         quarantine the damaged records and continue without them using"
+                    ))
+                    .with_remedy(Remedy::SkipCorruption));
             }
             let to = BatchHeader::search(bytes, header.salt(), from + 1)
                 .map_or(scanned.proven, |(at, _)| at);

@@ -52,7 +52,7 @@ impl PinMonitor {
                 log = &*self.log,
                 subscription = &*pin.subscription,
                 "the subscription has no members, and keeps {:.1} MiB that retention would remove; run it, or delete it \
-                 with `remove_subscription` or `procession remove-subscription`",
+                 with `procession remove-subscription`",
                 pin.bytes as f64 / f64::from(1 << 20)
             );
         }

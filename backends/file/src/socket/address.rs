@@ -25,7 +25,7 @@ pub(crate) fn bind(folder: &Path) -> Option<Arc<Listener>> {
 pub(super) fn warn_unserved(folder: &Path, cause: &io::Error) {
     tracing::warn!(
         "cannot serve the socket {:?} ({cause}); other processes, such as the CLI, cannot change the log while it \
-         is open; `socket(false)` turns this warning off",
+         is open; in Rust, `socket(false)` turns this warning off",
         folder.join(SOCKET)
     );
 }

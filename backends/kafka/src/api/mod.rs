@@ -12,6 +12,7 @@ mod offset_client;
 mod origins;
 mod pattern;
 mod seat;
+mod setup;
 mod source_check;
 mod store;
 #[cfg(test)]

@@ -117,7 +117,7 @@ impl Pattern {
             if id.is_none() {
                 return Err(Error::new(ErrorKind::Unsupported, self.operation.clone()).with_hint(format!(
                     "topic \"{name}\" has no id, so a recreated topic would be taken for it; use Kafka 2.8 or \
-                     later, or `matching`"
+                     later, or list the topics"
                 )));
             }
             let mut options = self.anchor.options().clone();
@@ -164,7 +164,7 @@ fn refusal(options: &KafkaOptions) -> Option<&'static str> {
         )
     } else if is_static && options.protocol == Protocol::Consumer {
         Some(
-            "under `Protocol::Consumer`, a member with a `group.instance.id` cannot join again after a topic was \
+            "under the group protocol `consumer`, a member with a `group.instance.id` cannot join again after a topic was \
              recreated; remove the id, or use another protocol",
         )
     } else {

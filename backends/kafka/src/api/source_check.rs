@@ -62,7 +62,7 @@ impl SourceCheck {
         let operation = format!("consume topic \"{}\"", log.info().name);
         Err(Error::new(ErrorKind::Config, operation).with_hint(
             "it is a dead-letter or park topic, which matched the pattern while it was empty; narrow the pattern, or \
-             call `matching` again, which now leaves it out",
+             resolve it again, which now leaves it out",
         ))
     }
 }

@@ -18,7 +18,7 @@ use crate::support::time_left;
 
 /// The properties of a topic, by Kafka's names.
 #[derive(Debug)]
-pub(crate) struct TopicConfig(HashMap<String, String>);
+pub(crate) struct TopicConfig(pub(crate) HashMap<String, String>);
 
 impl TopicConfig {
     /// The largest batch that the topic accepts, after compression.
@@ -100,7 +100,7 @@ pub(crate) fn count_partitions(
                 let error = Error::new(kind_of(code), operation);
                 return Err(match kind_of(code) {
                     ErrorKind::NotFound => error.with_hint(
-                        "the topic does not exist; create it first, or call \
+                        "the topic does not exist; create it with `kafka-topics.sh --create`, or in Rust with \
                          `KafkaOptions::create`",
                     ),
                     _ => error.with_hint(code.to_string()),

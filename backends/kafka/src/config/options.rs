@@ -13,6 +13,7 @@ use super::protocol::Protocol;
 use super::reserved;
 use super::settings::Settings;
 use crate::router::{Murmur2, splits_partitions};
+use crate::support::errors::error;
 
 /// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
 /// They apply to all producers and members of the log.
@@ -249,6 +250,20 @@ impl KafkaOptions {
     pub const fn growth_barrier(mut self, original_partitions: u32) -> Self {
         self.growth_barrier = Some(original_partitions);
         self
+    }
+
+    /// Checks one property against the other options, so that the CLI can report all that are refused.
+    #[doc(hidden)]
+    pub fn check_property(&self, name: &str, value: &str) -> Result<(), Error> {
+        let mut alone = Settings::new(self.settings.brokers.clone());
+        alone.set(name.to_owned(), value.to_owned())?;
+        alone.check_reserved(|name, value| {
+            reserved::agrees(name, value, &alone.brokers, self.protocol, &*self.router)
+        })?;
+        let native = alone.client(&[], &[]).create_native_config();
+        native
+            .map(drop)
+            .map_err(|cause| error(format!("set the librdkafka property {name:?}"), cause))
     }
 
     /// Validates the broker list and the properties, as far as possible without a client.

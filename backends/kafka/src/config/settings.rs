@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, Remedy};
 
 use super::client::{Config, canonical};
 use super::oauth::Tokens;
@@ -83,18 +83,17 @@ impl Settings {
                 || self.get("enable.sasl.oauthbearer.unsecure.jwt").is_some();
             if has("security.protocol", "SASL") && has("sasl.mechanism", "OAUTHBEARER") && !built_in
             {
-                return refuse(
-                    "sasl.mechanism",
-                    "OAUTHBEARER requires `KafkaOptions::oauth_token`",
-                );
+                return refuse("sasl.mechanism", "OAUTHBEARER requires")
+                    .map_err(|error| error.with_remedy(Remedy::OAuthToken));
             }
             return Ok(());
         };
         if self.get("sasl.mechanism").is_some_and(|chosen| chosen != "OAUTHBEARER") {
-            return refuse("sasl.mechanism", "`KafkaOptions::oauth_token` requires OAUTHBEARER");
+            return refuse("sasl.mechanism", "it must be OAUTHBEARER with")
+                .map_err(|error| error.with_remedy(Remedy::OAuthToken));
         }
         tokens.get().map(drop).map_err(|cause| {
-            let hint = format!("the `oauth_token` provider failed: {cause}");
+            let hint = format!("{} failed: {cause}", Remedy::OAuthToken);
             Error::new(ErrorKind::Denied, "get an OAuth token").with_hint(hint).caused_by(cause)
         })
     }

@@ -1,6 +1,6 @@
 //! Converts librdkafka and broker errors to [`Error`].
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, Remedy};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::wording;
@@ -29,11 +29,7 @@ const ADVICE: &[(&str, &str)] = &[
         wording::NO_ZSTD,
         "the dynamically linked librdkafka lacks zstd; use the bundled one or another codec",
     ),
-    (wording::NO_CURL, "fetch the token in `KafkaOptions::oauth_token` instead"),
-    (
-        wording::NO_SASL_CALLBACKS,
-        "`oauth_token` needs `security.protocol` SASL_SSL or SASL_PLAINTEXT",
-    ),
+    (wording::NO_SASL_CALLBACKS, "a token needs `security.protocol` SASL_SSL or SASL_PLAINTEXT"),
 ];
 
 /// The error of an operation that failed with `cause`.
@@ -50,6 +46,11 @@ pub(crate) fn error(operation: impl Into<String>, cause: KafkaError) -> Error {
     );
     let error = Error::new(kind, operation.into());
     let error = match &cause {
+        KafkaError::ClientConfig(_, why, ..) | KafkaError::ClientCreation(why)
+            if why.contains(wording::NO_CURL) =>
+        {
+            error.with_hint(format!("{why}; fetch the token with")).with_remedy(Remedy::OAuthToken)
+        }
         // Both name the property.
         KafkaError::ClientConfig(_, why, ..) | KafkaError::ClientCreation(why) => {
             error.with_hint(match ADVICE.iter().find(|(said, _)| why.contains(said)) {

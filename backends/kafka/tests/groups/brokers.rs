@@ -118,7 +118,7 @@ fn refused_commit_metadata_is_reported_with_the_setting() {
     let too_large = [Answer::RD_KAFKA_RESP_ERR_OFFSET_METADATA_TOO_LARGE; 8];
     cluster.faults().request_errors(Api::OffsetCommit, &too_large);
     let error = site.join("m1", QUICK).end().unwrap_err().to_string();
-    for part in ["`KafkaOptions::progress_bytes_max`", "1024"] {
+    for part in ["progress_bytes_max`", "1024"] {
         assert!(error.contains(part), "{error}");
     }
 }

@@ -4,7 +4,7 @@ use super::handle::Handle;
 use crate::consumer::state::PauseTarget;
 use crate::controls::Control;
 use crate::types::{GroupKey, PartitionId};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, wording};
 
 /// # Live control
 ///
@@ -122,7 +122,7 @@ impl Handle {
                     );
                 }
                 PauseTarget::Group(group) => {
-                    tracing::info!(subscription, "key \"{group}\" {event}");
+                    tracing::info!(subscription, "key \"{}\" {event}", wording::key(group));
                 }
             }
         }

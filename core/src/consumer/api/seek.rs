@@ -131,7 +131,8 @@ impl LiveSeek {
         let (request, engine) = (&self.request, self.request.engine()?);
         let has_inbox = engine.options().forget.is_some();
         if self.forgets && !has_inbox {
-            return Err(request.error(ErrorKind::Config, "it has no inbox; omit `forget`".into()));
+            return Err(request
+                .error(ErrorKind::Config, "it has no inbox; omit the option `forget`".into()));
         }
         let logs = request.logs(&engine)?;
         let mut seeks = Vec::new();
@@ -240,7 +241,7 @@ impl LiveSkip {
     async fn run(&self, executes: bool) -> Result<SeekReport, Error> {
         let (request, engine) = (&self.request, self.request.engine()?);
         let [log] = request.logs(&engine)?[..] else {
-            let hint = "it has several logs; select the record's with `log`";
+            let hint = "it has several logs; select the record's with the option `log`";
             return Err(request.error(ErrorKind::Config, hint.into()));
         };
         let stored = engine.offsets(log).skip(self.partition, self.offset).record().await?;

@@ -46,7 +46,7 @@ impl Handle {
         let engine = self.running_engine(OPERATION)?;
         let Some(store) = &engine.options().controls else {
             return Err(Error::new(ErrorKind::Unsupported, OPERATION).with_hint(
-                "the consumer has no log for controls; name one with `ConsumerBuilder::controls`",
+                "the consumer has no log for controls; name one with the setting `controls`",
             ));
         };
         if let Some(hint) = refusal(&control, engine.options().tenant.is_some()) {
@@ -75,7 +75,9 @@ fn refusal(control: &Control, has_tenants: bool) -> Option<&'static str> {
             Some("the name of a key or tenant may have at most 4,096 bytes here")
         }
         Control::PauseGroup(_) | Control::ResumeGroup(_) => None,
-        _ if !has_tenants => Some("the consumer has no tenants; set `ConsumerBuilder::tenant`"),
+        _ if !has_tenants => {
+            Some("the consumer has no tenants; configure how it finds a key's tenant")
+        }
         Control::LimitTenant(_, limits) => limits.refusal(),
         Control::PauseTenant(_) | Control::ResumeTenant(_) => None,
     }

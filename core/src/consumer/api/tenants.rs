@@ -8,7 +8,7 @@ use crate::consumer::engine::Engine;
 use crate::controls::Control;
 use crate::executor::{TenantLimits, TenantStatus};
 use crate::types::{GroupKey, TenantRule};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Remedy, wording};
 
 /// # Tenants
 impl ConsumerBuilder {
@@ -162,7 +162,11 @@ impl Handle {
         if changed {
             engine.notify_cancelled();
             let event = if paused { "paused" } else { "resumed" };
-            tracing::info!(subscription = self.subscription(), "tenant \"{tenant}\" {event}");
+            tracing::info!(
+                subscription = self.subscription(),
+                "tenant \"{}\" {event}",
+                wording::tenant(tenant)
+            );
         }
         Ok(changed)
     }
@@ -170,8 +174,10 @@ impl Handle {
     fn with_tenants(&self, operation: &'static str) -> Result<Arc<Engine>, Error> {
         let engine = self.running_engine(operation)?;
         if engine.options().tenant.is_none() {
-            let hint = "the consumer has no tenants; set `ConsumerBuilder::tenant`";
-            return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
+            let hint = "the consumer has no tenants; set";
+            return Err(Error::new(ErrorKind::Config, operation)
+                .with_hint(hint)
+                .with_remedy(Remedy::Tenants));
         }
         Ok(engine)
     }

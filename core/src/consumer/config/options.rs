@@ -25,7 +25,7 @@ use crate::types::{
     Budget, Filter, GroupKey, IsolatedProgress, KeyExtractor, LogUuid, Offset, Partition, Progress,
     TenantRule, Timestamp,
 };
-use crate::{AbsentKey, Error, ErrorKind};
+use crate::{AbsentKey, Error, ErrorKind, Remedy};
 
 /// Makes a subscription count as running in a log, until the result is dropped.
 pub(crate) type Announce = Arc<dyn Fn(&Arc<str>) -> Box<dyn Send + Sync> + Send + Sync>;
@@ -312,10 +312,8 @@ impl Options {
                 );
             }
             if kind.holds() && self.order != Order::PerGroup {
-                return refuse(
-                    "`Cascade`, `Park` and `park_when_full` require `Order::PerGroup`; change \
-                     the order or use `Policy::DeadLetter`",
-                );
+                let hint = "cascading, parking and `park_when_full` hold keys; use the dead-letter policy, or";
+                return Err(self.refusal(name, hint).with_remedy(Remedy::OrderPerKey));
             }
         }
         if self.batch.0 == 0 {
@@ -362,7 +360,7 @@ impl Options {
             return refuse("`turn_timeout` must not be zero; omit it for no limit");
         }
         if self.retry.attempts_max() == 0 {
-            return refuse("`Retry::attempts` must be at least 1");
+            return refuse("the retry `attempts` must be at least 1");
         }
         if self.order == Order::Unordered && self.observing.get().is_some() {
             return refuse("`Order::Unordered` has no order to observe; remove the observer");
@@ -382,7 +380,7 @@ impl Options {
             return refuse("`give_up_after` of the circuit breaker is zero; omit it for no limit");
         }
         if self.budget.is_spent() {
-            return refuse("`budget` must allow at least 1 record and 1 byte");
+            return refuse("the memory budget must allow at least 1 record and 1 byte");
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
 use crate::sync::{Mutex, lock};
 use crate::types::Offset;
+use crate::wording;
 
 /// Hook calls that are not made yet. Each thread that adds one then empties the queue, which bounds it.
 #[derive(Default)]
@@ -56,8 +57,8 @@ impl Engine {
                     warning = fields.kind,
                     partition = warning.partition().map(|id| id.number()),
                     offset = fields.offset.map(|offset| offset.get()),
-                    group = fields.group.map(tracing::field::display),
-                    tenant = fields.tenant.map(tracing::field::display),
+                    group = fields.group.map(wording::key).map(tracing::field::display),
+                    tenant = fields.tenant.map(wording::tenant).map(tracing::field::display),
                     attempts = fields.attempts,
                     suppressed = admitted.filter(|&count| count > 0),
                     "{}",
@@ -92,7 +93,7 @@ impl Engine {
                     log = self.config.log_name(running.claim.partition),
                     partition = running.claim.partition.number(),
                     offset = offset.get(),
-                    group = running.group.as_ref().map(tracing::field::display),
+                    group = running.group.as_ref().map(wording::key).map(tracing::field::display),
                     attempt,
                     error,
                     suppressed = admitted.filter(|&count| count > 0),

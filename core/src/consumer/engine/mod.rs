@@ -30,7 +30,7 @@ use self::log_limiter::LogLimiter;
 use self::sources::Sources;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{Delay, Effects, Executor, KeySampler, Rates, State};
+use super::state::{Delay, Effects, Executor, KeySampler, Rates, SplitSampler, State};
 use crate::dead_letter::Loader;
 use crate::executor::Load;
 use crate::log::Log;
@@ -75,6 +75,7 @@ pub(crate) struct Engine {
     log_limiters: Mutex<[LogLimiter; 11]>,
     retry_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
+    split_sampler: Mutex<SplitSampler>,
     rates: Mutex<Rates>,
     watchdog: Watchdog,
     stream_driver: OnceLock<Arc<StreamDriver>>,
@@ -137,6 +138,7 @@ impl Engine {
             log_limiters: Mutex::default(),
             retry_log_limiter: Mutex::default(),
             key_sampler: Mutex::default(),
+            split_sampler: Mutex::default(),
             rates: Mutex::new(Rates::new()),
             excluded_time: ExcludedTime::default(),
             watchdog: Watchdog::default(),

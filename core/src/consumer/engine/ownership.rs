@@ -7,7 +7,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::Engine;
-use crate::ErrorKind;
 use crate::consumer::config::Options;
 use crate::executor::TurnId;
 use crate::log::{Chunk, Log};
@@ -16,6 +15,7 @@ use crate::resize::Growth;
 use crate::runtime::later;
 use crate::sync::lock;
 use crate::types::{AbsentKey, Claim, Offset, PartitionId, Stored};
+use crate::{Error, ErrorKind, Remedy};
 
 impl Engine {
     /// Takes over those of these partitions whose claim has completed.
@@ -58,6 +58,7 @@ impl Engine {
         let is_cut = self.reject_absent_key(claim, &mut chunk);
         let warnings = lock(&self.key_sampler).sample(&chunk);
         warnings.iter().flatten().for_each(|warning| self.warn(warning));
+        self.sample_splits(claim.partition, &chunk);
         let now = self.runtime.now();
         lock(&self.rates).sample(claim.partition, &chunk, now);
         self.update(|state, effects| {
@@ -94,14 +95,46 @@ impl Engine {
             && let Some(index) = chunk.records.iter().position(is_rejected)
         {
             chunk.next = chunk.records[index].offset;
+            self.fail(self.absent_key_error(&chunk.records[index]).in_partition(claim.partition));
             chunk.records.truncate(index);
-            let error = self.config.error(ErrorKind::Unsupported).in_partition(claim.partition);
-            let hint =
-                "the record has no key; set `absent_key` to accept such records, or skip this one";
-            self.fail(error.at_offset(chunk.next).with_hint(hint));
             return true;
         }
         false
+    }
+
+    fn absent_key_error(&self, stored: &Stored) -> Error {
+        let error = self.config.error(ErrorKind::Unsupported).at_offset(stored.offset);
+        let record = self.config.extractor_name().map(|_| stored.original());
+        match record.as_ref().and_then(|it| Some((it.key()?, it.payload()))) {
+            // The setting is more likely to be wrong than the record.
+            Some((key, payload)) => {
+                let what = if payload.is_some() { "record" } else { "tombstone" };
+                let hint = format!(
+                    "no ordering key was found in this {what}; nothing was skipped; unless `absent_key` should run \
+                     such records out of order, correct"
+                );
+                error.in_group(key.detached()).with_hint(hint).with_remedy(Remedy::OrderingKey)
+            }
+            None => error.with_hint(
+                "the record has no key; nothing was skipped; order by partition, or set `absent_key` to run such \
+                 records out of order",
+            ),
+        }
+    }
+
+    /// After a resize with barriers, `SplitCheck` stops the consumer instead.
+    fn sample_splits(&self, partition: PartitionId, chunk: &Chunk) {
+        if !self.options().checks_splits()
+            || matches!(self.log(partition).growth(), Growth::Multiples { .. })
+                && has_grown(&*self.log(partition), self.options())
+        {
+            return;
+        }
+        let records = chunk.records.iter().filter(|it| !self.config.is_filtered(it));
+        let warning = lock(&self.split_sampler).sample(partition, records);
+        if let Some(warning) = warning {
+            self.warn(&warning);
+        }
     }
 
     /// Starts to drain these partitions; see [`Inlet::revoking`](crate::Inlet::revoking).

@@ -14,6 +14,20 @@ pub(crate) struct WarningFields<'a> {
     pub(crate) attempts: Option<u32>,
 }
 
+impl Warning {
+    /// The affected key, if any.
+    #[must_use]
+    pub fn group(&self) -> Option<&GroupKey> {
+        WarningFields::of(self).group
+    }
+
+    /// The affected tenant, if any.
+    #[must_use]
+    pub fn tenant(&self) -> Option<&GroupKey> {
+        WarningFields::of(self).tenant
+    }
+}
+
 impl<'a> WarningFields<'a> {
     pub(crate) fn of(warning: &'a Warning) -> Self {
         let plain = |kind| Self { kind, ..Self::default() };
@@ -59,6 +73,7 @@ impl<'a> WarningFields<'a> {
                 of_record("retention_near", group, offset)
             }
             Warning::GroupDominates { group, .. } => of_group("group_dominates", Some(group)),
+            Warning::GroupSplit { group, .. } => of_group("group_split", Some(group)),
             Warning::GroupHot { group, .. } => of_group("group_hot", group.as_ref()),
             Warning::GroupRejoined { group, .. } => of_group("group_rejoined", group.as_ref()),
             Warning::IsolationDiscarded { next, .. } => at("isolation_discarded", next),

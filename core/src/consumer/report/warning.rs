@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::status::GroupCondition;
 use crate::executor::BarrierWait;
-use crate::types::{GroupKey, Offset, PartitionId};
+use crate::types::{GroupKey, Offset, Partition, PartitionId};
 
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
@@ -505,10 +505,11 @@ pub enum Warning {
         /// The number of restored dead letters.
         records: u64,
     },
-    /// Another client or tool has committed an offset beyond parked records, or their log was restored by itself. If
-    /// newer records of their keys have run, a redrive runs the parked ones out of order.
+    /// Another client or tool has committed an offset beyond parked records, or their log was restored by itself.
+    /// If newer records of their keys may have run, a redrive is refused.
     ///
-    /// Remedy: Seek the partition to `first`, which runs them in order with their successors. Or discard them.
+    /// Remedy: Seek the partition to `first`, which runs them in order with their successors. Or discard them, so
+    /// that they never run.
     #[non_exhaustive]
     ParkedKeysPassed {
         /// The source partition.
@@ -702,7 +703,7 @@ pub enum Warning {
     /// `Slots` or another custom executor reads no more of a partition until a key continues. Reported after five seconds
     /// if the key is paused or blocked, after two minutes if its turn hangs, and otherwise after one.
     ///
-    /// Remedy: Resume the key, fix its failure or skip its record. With the default executor, other keys do not wait.
+    /// Remedy: Resume the key, or fix its failure. With the default executor, other keys do not wait.
     #[non_exhaustive]
     PartitionWaits {
         /// The partition.
@@ -771,6 +772,19 @@ pub enum Warning {
         /// The setting, and its effect.
         cause: String,
     },
+    /// An [ordering key](crate::ConsumerBuilder::ordering_key) has records in two of this member's partitions, so they
+    /// can run in any order. Reported once.
+    ///
+    /// Remedy: Make the producers use one record key for each ordering key.
+    #[non_exhaustive]
+    GroupSplit {
+        /// The partition that was just read.
+        partition: PartitionId,
+        /// The other partition of the same log.
+        other: Partition,
+        /// The ordering key.
+        group: GroupKey,
+    },
 }
 
 impl Warning {
@@ -785,6 +799,7 @@ impl Warning {
             | Self::BarrierUnavailable { partition, .. }
             | Self::GroupParked { partition, .. }
             | Self::GroupHot { partition, .. }
+            | Self::GroupSplit { partition, .. }
             | Self::GroupIsolated { partition, .. }
             | Self::GroupRejoined { partition, .. }
             | Self::TenantIsolated { partition, .. }

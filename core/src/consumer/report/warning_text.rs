@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::status::ISOLATION_REMEDIES;
 use super::warning::Warning;
 use crate::types::GroupKey;
+use crate::wording;
 
 fn describe_limits(retain_for: Option<Duration>, retain_bytes: Option<u64>) -> String {
     let time = retain_for.map(|time| format!("{time:?}"));
@@ -23,9 +24,15 @@ impl fmt::Display for Warning {
             ),
             Self::GroupDominates { group, records, of_group } => write!(
                 f,
-                "key \"{group}\" has at least {of_group} of {records} records: a key \
-                 runs one turn at a time, so more concurrency will not help; use a finer key \
-                 or `batch`"
+                "key \"{}\" has at least {of_group} of {records} records: a key \
+                 runs one turn at a time, so more concurrency will not help; use a finer key, or handle its records \
+                 together", wording::key(group)
+            ),
+            Self::GroupSplit { partition, other, group } => write!(
+                f,
+                "partition {partition}: the ordering key \"{}\" also has records in partition {other}, and there \
+                 is no order across partitions; make the producers use one record key for each ordering key",
+                 wording::key(group)
             ),
             Self::LogRemoved { log } => write!(
                 f,
@@ -51,7 +58,7 @@ impl fmt::Display for Warning {
                  behind {barrier}; keys that wait for that partition: {groups}; {}",
                     GroupName(group),
                     if barrier.parked {
-                        "redrive or discard the key"
+                        "redrive the key"
                     } else {
                         "check why it does not advance"
                     }
@@ -103,7 +110,7 @@ impl fmt::Display for Warning {
             Self::GroupHot { partition, group, arrivals_per_second, service_time } => write!(
                 f,
                 "partition {partition}: {} is hot: {arrivals_per_second} records arrive per second, and each \
-                 takes {service_time:?}; use a finer key, `batch` or a faster handler",
+                 takes {service_time:?}; use a finer key or a faster handler, or handle its records together",
                 GroupName(group)
             ),
             Self::GroupIsolated { partition, group, offset, records, service_time } => {
@@ -126,8 +133,8 @@ impl fmt::Display for Warning {
             Self::IsolationFull { partition, at_barrier: groups @ 1.., .. } => write!(
                 f,
                 "partition {partition}: more keys lag than can be isolated, so newer records wait for them; after a \
-                 resize, {groups} keys wait at a barrier for their earlier records; redrive or discard them if they \
-                 are parked, or raise `budget`"
+                 resize, {groups} keys wait at a barrier for their earlier records; redrive them if they are \
+                 parked, or raise the memory budget"
             ),
             Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
                 f,
@@ -173,12 +180,12 @@ impl fmt::Display for Warning {
                 "partition {partition}: {groups} blocked or retrying keys hold {records} \
                  records, over half of its share of the budget; other keys stall when it is full, unless \
                  these can be isolated, or read again from a log without compaction; fix the failures, \
-                 raise `budget` or set `park_when_full`"
+                 raise the memory budget or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
+                    write!(f, " of key \"{}\"", wording::key(group))?;
                 }
                 write!(f, " has failed {attempts} times")?;
                 if *attempts_max < u32::MAX {
@@ -189,7 +196,7 @@ impl fmt::Display for Warning {
             Self::Failed { partition, offset, group, becomes, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
+                    write!(f, " of key \"{}\"", wording::key(group))?;
                 }
                 write!(f, " {becomes}: {error}")
             }
@@ -232,7 +239,7 @@ impl fmt::Display for Warning {
             Self::DeadLetterIndexLarge { records, bytes } => write!(
                 f,
                 "the index of {records} dead letters and parked records takes {} MiB of memory outside the budget, \
-                 and grows with each key that fails; fix the failures, then redrive or discard the records",
+                 and grows with each key that fails; fix the failures, then redrive the records",
                 bytes >> 20
             ),
             Self::DeadLettersLost { partition, log } => write!(
@@ -249,13 +256,13 @@ impl fmt::Display for Warning {
             Self::DeadLettersRestored { partition, log, records } => write!(
                 f,
                 "partition {partition}: a seek or retention skipped the replay of {records} dead letters; they are \
-                 back in log \"{log}\"; redrive or discard them"
+                 back in log \"{log}\"; redrive them"
             ),
             Self::ParkedKeysPassed { partition, log, keys, first } => write!(
                 f,
                 "partition {partition}: another client has committed an offset while {keys} keys were parked in log \
-                 \"{log}\", or that log was restored; if their newer records have run, a redrive breaks their order; \
-                 seek the partition to offset {first} to run them in order, or discard them"
+                 \"{log}\", or that log was restored; if it has passed their newer records, a redrive is refused; \
+                 seek the partition to offset {first} to run them in order, or discard them, so that they never run"
             ),
             Self::SourceReplaced { partition, log, records } => write!(
                 f,
@@ -277,17 +284,18 @@ impl fmt::Display for Warning {
             ),
             Self::TenantIsolated { partition, tenant, offset, records } => write!(
                 f,
-                "partition {partition}: tenant \"{tenant}\" is isolated at offset {offset}, because {records} or \
-                 more of its records wait; its backlog stays in the log, and the other tenants continue"
+                "partition {partition}: tenant \"{}\" is isolated at offset {offset}, because {records} or \
+                 more of its records wait; its backlog stays in the log, and the other tenants continue",
+                 wording::tenant(tenant)
             ),
             Self::TenantRejoined { partition, tenant } => write!(
                 f,
-                "partition {partition}: tenant \"{tenant}\" has caught up and is no longer isolated"
+                "partition {partition}: tenant \"{}\" has caught up and is no longer isolated", wording::tenant(tenant)
             ),
             Self::CircuitOpened { error, tenant: Some(tenant) } => write!(
                 f,
-                "circuit breaker of tenant \"{tenant}\" opened: it runs only probes, and its failures spend no \
-                 attempts, until its turns succeed again; last error: {error}"
+                "circuit breaker of tenant \"{}\" opened: it runs only probes, and its failures spend no \
+                 attempts, until its turns succeed again; last error: {error}", wording::tenant(tenant)
             ),
             Self::CircuitOpened { error, tenant: None } => write!(
                 f,
@@ -303,7 +311,7 @@ impl fmt::Display for Warning {
                 f,
                 "{} has been postponed or in an outage for {} minutes without a success; fix the dependency or \
                  raise its rate limit",
-                tenant.as_ref().map_or_else(|| "the consumer".to_owned(), |it| format!("tenant \"{it}\"")),
+                tenant.as_ref().map_or_else(|| "the consumer".to_owned(), |it| format!("tenant \"{}\"", wording::tenant(it))),
                 for_how_long.as_secs() / 60
             ),
             Self::TurnSlow { partition, offset, group, for_how_long } => write!(
@@ -344,12 +352,12 @@ impl fmt::Display for Warning {
             Self::PartitionWaits { partition, offset, group, state } => write!(
                 f,
                 "partition {partition} is not read further, because its executor waits for {} at offset {offset} \
-                 ({state}); resume the key, fix its failure or skip its record",
+                 ({state}); resume the key, or fix its failure",
                 GroupName(group)
             ),
             Self::EndWaits { group, tenant } => {
                 match tenant {
-                    Some(tenant) => write!(f, "tenant \"{tenant}\"")?,
+                    Some(tenant) => write!(f, "tenant \"{}\"", wording::tenant(tenant))?,
                     None => write!(f, "{}", GroupName(group))?,
                 }
                 f.write_str(" is paused; if it has records, this run does not end until it is resumed")
@@ -366,7 +374,7 @@ impl fmt::Display for Warning {
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of key \"{group}\"")?;
+                    write!(f, " of key \"{}\"", wording::key(group))?;
                 }
                 write!(
                     f,
@@ -384,7 +392,7 @@ struct GroupName<'a>(&'a Option<GroupKey>);
 impl fmt::Display for GroupName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(group) => write!(f, "key \"{group}\""),
+            Some(group) => write!(f, "key \"{}\"", wording::key(group)),
             None => f.write_str("(no key)"),
         }
     }

@@ -34,6 +34,7 @@ mod rounds;
 mod running;
 mod seeks;
 mod short_turns;
+mod split_sampler;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
@@ -57,6 +58,7 @@ pub(crate) use outputs::Unsent;
 pub(crate) use rates::Rates;
 pub(crate) use running::SLOW_AFTER;
 pub(crate) use seeks::{Change, Reply, SeekJob, Target};
+pub(crate) use split_sampler::SplitSampler;
 #[cfg(feature = "metrics")]
 pub(crate) use timings::{Measured, Timings};
 pub(crate) use windows::WINDOW_CHECK_EVERY;

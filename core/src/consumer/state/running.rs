@@ -9,6 +9,7 @@ use crate::consumer::report::{GroupCondition, Warning};
 use crate::executor::{Scope, Turn, TurnId};
 use crate::runtime::later;
 use crate::types::{GroupKey, Offset, PartitionId};
+use crate::wording;
 
 /// A turn or a request that takes this long is reported.
 pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(30);
@@ -199,7 +200,7 @@ impl RunningTurns {
             self.turns.values().filter(|it| it.partition == partition).collect();
         turns.sort_unstable_by_key(|turn| turn.rank());
         let name = |Started { group, offset, .. }: &&Started| match group {
-            Some(group) => format!("key \"{group}\" at offset {offset}"),
+            Some(group) => format!("key \"{}\" at offset {offset}", wording::key(group)),
             None => format!("offset {offset}"),
         };
         let named = turns.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");

@@ -55,7 +55,7 @@ pub(crate) async fn release(
     held.retain(|(_, it)| it.kind.holds() && it.group.as_ref() == Some(&key));
     if !held.is_empty() && !params.reorder {
         let message = "the key is parked or cascading, so a release would run its newer records \
-                       first; redrive it, or set `reorder=true`";
+                       first; redrive it, or accept that with `reorder=true` or `procession parked release`";
         return Err(Refusal::new(StatusCode::CONFLICT, message));
     }
     for (log, entry) in &held {
@@ -140,9 +140,6 @@ pub(crate) async fn discard(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
-    if let Some((log, _)) = selected.first() {
-        log.check_order(selected.iter().map(|(_, it)| it))?;
-    }
     if params.newest {
         return Err(Refusal::bad_request("`newest=true` applies only to a redrive"));
     }

@@ -180,9 +180,9 @@ async fn owned_partition(
                 "this member does not own partition {number}; /api/subscription lists the owners"
             ),
         )),
-        _ => {
-            Err(Refusal::bad_request(format!("several logs have a partition {number}; set `log`")))
-        }
+        _ => Err(Refusal::bad_request(format!(
+            "several logs have a partition {number}; set `log` (--log)"
+        ))),
     }
 }
 

@@ -165,8 +165,9 @@ pub(crate) async fn dead_letters(
     let listed = all.iter().take(params.limit.unwrap_or(LIMIT_DEFAULT));
     let groups: Vec<_> = listed.map(|(_, entry)| describe(entry, now)).collect();
     let dead_letters: u64 = all.iter().map(|(_, it)| it.letters).sum();
+    let redriving: u64 = all.iter().filter(|(_, it)| it.ordered).map(|(_, it)| it.letters).sum();
     Ok(Json(
-        json!({"total": all.len(), "dead_letters": dead_letters, "groups": groups, "tenants": tenants}),
+        json!({"total": all.len(), "dead_letters": dead_letters, "redriving": redriving, "groups": groups, "tenants": tenants}),
     ))
 }
 

@@ -17,8 +17,7 @@ use crate::refusal::Refusal;
 
 /// Turns are cancelled after this time, so that the answer precedes the timeout of the request.
 const DRAIN_WITHIN: Duration = Duration::from_secs(20);
-const INBOX_DROPS: &str = "the inbox will drop the replayed records that it has applied; to apply them again, seek \
-                           with `forget`";
+const INBOX_DROPS: &str = "the inbox will drop the replayed records that it has applied; to apply them again, seek with `forget` (--forget)";
 const TURN_RUNS: &str = "the record's handler is still running; its key continues when the handler has ended; \
                          restart the member only if it never does";
 

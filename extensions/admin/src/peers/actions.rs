@@ -74,7 +74,7 @@ pub(super) async fn pause(
         add_note(
             &mut body,
             format!(
-                "nothing was stored, so the pause ends when {end}; name a log with `ConsumerBuilder::controls`"
+                "nothing was stored, so the pause ends when {end}; name a log with the setting `controls`"
             ),
         );
     }
@@ -99,7 +99,7 @@ pub(super) async fn limit(call: &Call<'_>, selection: &Selection) -> Result<Outc
     tenants::require_controls(call.handle)?;
     if selection.force.as_deref() != Some("true") && !tenant::is_known(call, &name).await? {
         let message = "the tenant is unknown: no replica that answered has records or limits of \
-                       it; check its name, or set `force=true` if it is idle";
+                       it; check its name, or set `force=true` if it is idle (in the CLI, pass --force)";
         return Err(Refusal::new(StatusCode::NOT_FOUND, message));
     }
     Ok(control(call, selection, Forwarded::default()).await)
@@ -207,7 +207,7 @@ async fn pause_partition(
     let members = members(call.handle).await;
     let owned = items(&members).iter().flat_map(|it| items(&it["partitions"]));
     if !has_log && owned.filter(|it| it.as_u64() == partition.parse().ok()).count() > 1 {
-        let message = format!("several logs have a partition {partition}; set `log`");
+        let message = format!("several logs have a partition {partition}; set `log` (--log)");
         return Err(Refusal::bad_request(message));
     }
     let mut replicas = match run_everywhere(call, Forwarded::default()).await {

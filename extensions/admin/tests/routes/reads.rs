@@ -127,7 +127,10 @@ fn dead_letters_are_listed_by_group_up_to_a_limit() {
         "key": "a", "partition": 0, "offset": 0, "kind": "parked", "log": null, "dead_letters": 2, "attempts": 1,
         "redrive_requested": false, "tenant": null,
     });
-    assert_eq!(listed, json!({"total": 2, "dead_letters": 3, "groups": [group], "tenants": []}));
+    assert_eq!(
+        listed,
+        json!({"total": 2, "dead_letters": 3, "redriving": 0, "groups": [group], "tenants": []})
+    );
 }
 
 #[test]

@@ -45,7 +45,8 @@ fn dead_letters_are_listed_redriven_and_discarded_by_tenant() {
     assert_eq!([&listed["total"], &listed["dead_letters"]], [1, 2]);
     assert_eq!(listed["groups"][0]["tenant"], "a&b");
     let error = &listed["groups"][0]["last_error"];
-    let totals = json!({"name": "a&b", "groups": 1, "dead_letters": 2, "last_error": error});
+    let totals =
+        json!({"name": "a&b", "groups": 1, "dead_letters": 2, "redriving": 0, "last_error": error});
     assert_eq!(listed["tenants"][0], totals);
     assert_eq!(client.get("/api/dead-letters?key=c/1").ok()["dead_letters"], 1);
     let found = client.get("/api/tenant?tenant=c").ok();

@@ -80,7 +80,9 @@ impl RetentionHold {
             ),
         };
         if subscription == LETTERS_SUBSCRIPTION {
-            return format!("{kept}; redrive or discard the oldest letters");
+            return format!(
+                "{kept}; redrive the oldest letters, or discard them, so that they never run"
+            );
         }
         if has_members {
             return format!("{kept}; see its lag below");

@@ -8,6 +8,7 @@ pub(crate) mod create;
 mod deleted;
 pub(crate) mod explain;
 mod holds;
+pub(crate) mod init;
 pub(crate) mod letters;
 pub(crate) mod migrate;
 mod opaque;

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::subscriptions::Subscriptions;
 use crate::error::CliError;
-use crate::location::{IfMissing, Location, LogArgs};
+use crate::location::{IfMissing, Location, LogArgs, migrate_if_unreadable};
 use crate::output::Output;
 
 const ON_KAFKA: &str = "cannot remove a subscription of a Kafka topic, where it does not hold back retention; \
@@ -43,7 +43,13 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         return Err(ON_KAFKA.into());
     }
     if subscription == super::holds::LETTERS_SUBSCRIPTION {
-        return Err("this subscription keeps the unfinished letters of the log; redrive or discard those instead".into());
+        return Err(
+            "this subscription keeps the unfinished letters of the log; redrive those instead"
+                .into(),
+        );
+    }
+    if execute {
+        migrate_if_unreadable(&log.location).await?;
     }
     if !Subscriptions::open(log).await?.names(None).await?.contains(&**subscription) {
         return Err(format!(

@@ -7,22 +7,11 @@ use procession::{CleanupPolicy, FileReader};
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::location::{Location, LogArgs, Readable};
+use crate::location::{Location, LogArgs, Readable, migrate_if_unreadable};
 use crate::output::{Output, note};
+use crate::size;
 
 const ON_KAFKA: &str = "the broker has the retention of a Kafka topic; use `kafka-configs.sh` for `retention.ms` and `retention.bytes`";
-/// From the largest to the smallest.
-const UNITS: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("kB", 1000),
-    ("B", 1),
-];
 
 /// Show or set how long a file or PostgreSQL log keeps records
 ///
@@ -78,6 +67,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
 impl Limits {
     /// Stores the limits that were given, and returns all.
     pub(super) async fn apply(&self, log: &LogArgs) -> Result<Retention, CliError> {
+        if self.retain_for.is_some() || self.retain_bytes.is_some() {
+            migrate_if_unreadable(&log.location).await?;
+        }
         match (log.read().await?, &log.location) {
             (Readable::File(log), Location::File(_)) => self.apply_to_file(&log).await,
             #[cfg(feature = "postgres")]
@@ -151,7 +143,7 @@ impl Retention {
     }
 
     fn describe(&self) -> String {
-        let limits = match (self.retain_for_ms.map(format_age), self.retain_bytes.map(format_size))
+        let limits = match (self.retain_for_ms.map(format_age), self.retain_bytes.map(size::format))
         {
             (None, None) => return "keeps every record".to_owned(),
             (Some(age), None) => format!("older than {age}"),
@@ -186,10 +178,7 @@ fn parse_size(text: &str) -> Result<Limit<u64>, &'static str> {
     if text == "none" {
         return Ok(Limit(None));
     }
-    let (number, unit) = text.find(char::is_alphabetic).map_or((text, "B"), |at| text.split_at(at));
-    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
-    let bytes = unit.and_then(|(_, factor)| factor.checked_mul(number.trim().parse().ok()?));
-    let limit = bytes.filter(|it| *it > 0).map(|it| Limit(Some(it)));
+    let limit = size::parse(text).map(|it| Limit(Some(it)));
     limit.ok_or("expected a whole number above 0 and a unit, such as 500MB or 50GiB, or `none`")
 }
 
@@ -200,10 +189,4 @@ fn format_age(ms: u64) -> String {
         0 => format!("{}d", ms / DAY_MS),
         _ => humantime::format_duration(Duration::from_millis(ms)).to_string(),
     }
-}
-
-fn format_size(bytes: u64) -> String {
-    let (unit, factor) =
-        UNITS.into_iter().find(|(_, it)| bytes.is_multiple_of(*it)).unwrap_or(("B", 1));
-    format!("{}{unit}", bytes / factor)
 }

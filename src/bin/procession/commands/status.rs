@@ -8,7 +8,7 @@ use super::holds::{RetentionHold, VacuumHold};
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::{Location, LogArgs};
+use crate::location::{Location, LogArgs, split_topics};
 use crate::output::table::{Side, Table};
 use crate::output::{Output, json, names, phrases};
 
@@ -31,6 +31,9 @@ pub(crate) struct Args {
 /// A line of JSON. `subscription` and `lag` are `null` if the log has no subscriptions.
 #[derive(Debug, Serialize)]
 struct Row<'a> {
+    /// With a list of topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log_name: Option<String>,
     subscription: Option<&'a str>,
     partition: u32,
     earliest: u64,
@@ -75,6 +78,18 @@ struct Isolated {
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let logs = split_topics(&args.log.location);
+    for (index, location) in logs.iter().enumerate() {
+        if logs.len() > 1 && !out.is_json() {
+            out.print(&format!("{}{location}\n", if index > 0 { "\n" } else { "" }))?;
+        }
+        let log = LogArgs { location: location.clone(), client: args.log.client.clone() };
+        show(Args { log, subscription: args.subscription.clone() }, logs.len() > 1, out).await?;
+    }
+    Ok(())
+}
+
+async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> {
     let subscriptions = Subscriptions::open(&args.log).await?;
     let (log, names) =
         (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
@@ -123,6 +138,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 Deleted::find(of, &first_starts, progress)
             });
             rows.push(Row {
+                log_name: names_log.then(|| log.info().name.clone()),
                 subscription,
                 partition,
                 earliest: earliest.get(),

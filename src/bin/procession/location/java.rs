@@ -1,48 +1,308 @@
 //! Converts the properties of Kafka's Java clients to those of librdkafka.
+//!
+//! Only names that are known to be harmless are left unused. An unknown one may be a misspelt `security.protocol`, so
+//! it goes to librdkafka, which refuses it. No error repeats a value.
 
-pub(super) const JAAS: &str = "sasl.jaas.config";
-const OAUTH: &str = "pass --oauth-command";
-/// The start of a name, and what to do instead.
-const EQUIVALENTS: [(&str, &str); 19] = [
-    ("ssl.truststore.", "set `ssl.ca.location` to a PEM file, which `keytool -list -rfc` prints"),
-    (
-        "ssl.keystore.type",
-        "set `ssl.keystore.location` to a PKCS #12 file, or `ssl.certificate.location` and `ssl.key.location` to PEM files",
-    ),
-    ("ssl.keystore.key", "set `ssl.key.pem`"),
-    ("ssl.keystore.certificate.chain", "set `ssl.certificate.pem`"),
-    ("ssl.protocol", "set the TLS versions in OpenSSL's configuration"),
-    ("ssl.enabled.protocols", "set the TLS versions in OpenSSL's configuration"),
-    ("sasl.login.", OAUTH),
-    ("sasl.client.callback.handler.class", OAUTH),
-    ("partitioner.", "set `partitioner` to murmur2_random, consistent_random or fnv1a_random"),
-    ("fetch.max.wait.ms", "set `fetch.wait.max.ms`"),
-    ("max.request.size", "set `message.max.bytes`"),
-    ("send.buffer.bytes", "set `socket.send.buffer.bytes`"),
-    ("receive.buffer.bytes", "set `socket.receive.buffer.bytes`"),
-    ("default.api.timeout.ms", "set `socket.timeout.ms`"),
-    ("max.poll.records", "set `budget_records` in the file of --config"),
-    ("key.serializer", "pass --key-format if the keys are not text"),
-    ("key.deserializer", "pass --key-format if the keys are not text"),
-    ("value.serializer", "encode the payloads before you send them"),
-    ("value.deserializer", "decode the payloads in your command or service"),
+use std::collections::BTreeMap;
+
+use super::jaas::{self, Login};
+use super::properties::{ClientArgs, SECRETS, sets_secret};
+
+const RENAMED: [(&str, &str); 4] = [
+    ("fetch.max.wait.ms", "fetch.wait.max.ms"),
+    ("max.request.size", "message.max.bytes"),
+    ("send.buffer.bytes", "socket.send.buffer.bytes"),
+    ("receive.buffer.bytes", "socket.receive.buffer.bytes"),
 ];
+/// How the names start that affect neither security nor which records are read.
+const UNUSED: &[&str] = &[
+    // Serializers and schema registries.
+    "key.",
+    "value.",
+    "schema.",
+    "basic.auth.",
+    "bearer.auth.",
+    "auto.register.schemas",
+    "use.latest.",
+    "use.schema.",
+    "latest.compatibility.",
+    "normalize.schemas",
+    "specific.",
+    "avro.",
+    "json.",
+    "apicurio.",
+    "spring.",
+    // Monitoring and frameworks.
+    "application.id",
+    "config.providers",
+    "confluent.monitoring.",
+    "interceptor.classes",
+    "metric.reporters",
+    "metrics.",
+    "auto.include.jmx.reporter",
+    "statistics.interval.ms",
+    // Tuning.
+    "buffer.memory",
+    "compression.gzip.",
+    "compression.lz4.",
+    "compression.zstd.",
+    "default.api.timeout.ms",
+    "exclude.internal.topics",
+    "max.block.ms",
+    "max.poll.records",
+    "metadata.max.idle.ms",
+    "partitioner.adaptive.",
+    "partitioner.availability.",
+    "queue.buffering.max.messages",
+    "queue.buffering.max.kbytes",
+    "sasl.kerberos.ticket.",
+    "sasl.login.connect.",
+    "sasl.login.read.",
+    "sasl.login.refresh.",
+    "sasl.login.retry.",
+    "socket.connection.setup.timeout.max.ms",
+    // The trust store itself is used or refused.
+    "ssl.truststore.password",
+];
+/// How the names start that say how Java gets a token.
+const OF_TOKENS: [&str; 3] = ["sasl.login.", "sasl.client.callback.", "sasl.oauthbearer."];
+/// librdkafka has no setting for the TLS version, but versions before 1.2 have none of these ciphers.
+const TLS_1_2_CIPHERS: &str = "ECDHE+AESGCM:ECDHE+CHACHA20:DHE+AESGCM";
+const OAUTH: &str =
+    "it configures Java's login; for tokens, pass --oauth-command, and otherwise remove it";
+const PARTITIONER: &str = "use `partitioner` with murmur2_random (Java), consistent_random (librdkafka) or fnv1a_random (Sarama)";
+const ASSIGNOR: &str = "use `group.protocol=consumer` without an assignor, or `group.protocol=classic` with cooperative-sticky, range or roundrobin";
 
-/// Other properties are returned unchanged. No error repeats a value.
-pub(super) fn convert(name: String, value: String) -> Result<Vec<(String, String)>, String> {
-    let value = match (name.as_str(), value.as_str()) {
-        (JAAS, _) => return login(&value).map_err(|cause| format!("cannot use `{JAAS}`: {cause}")),
-        ("ssl.keystore.type", "PKCS12") => return Ok(Vec::new()),
-        ("ssl.endpoint.identification.algorithm", "") => "none".to_owned(),
-        ("partition.assignment.strategy", _) => assignors(&value),
-        _ => value,
-    };
-    match EQUIVALENTS.iter().find(|(start, _)| name.starts_with(start)) {
-        Some((_, advice)) => {
-            Err(format!("`{name}` is a property of the Java client; remove it, and {advice}"))
-        }
-        None => Ok(vec![(name, value)]),
+/// The properties of a command, sorted by what becomes of them.
+#[derive(Default)]
+pub(super) struct Converted {
+    /// For librdkafka. The last value of a name applies.
+    pub(super) properties: Vec<(String, String)>,
+    /// `bootstrap.servers`, if it includes the URL's brokers.
+    pub(super) brokers: Option<String>,
+    pub(super) token_extensions: BTreeMap<String, String>,
+    pub(super) unused: Vec<String>,
+    pub(super) refused: Vec<String>,
+}
+
+impl Converted {
+    /// In lower case.
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        last(&self.properties, name)
     }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.properties.push((name.to_owned(), value.to_owned()));
+    }
+}
+
+/// `given` has the properties of the file, and then those of `-X`.
+pub(super) fn convert(given: &[(String, String)], brokers: &str, client: &ClientArgs) -> Converted {
+    let mut converter = Converter { given, brokers, client, out: Converted::default() };
+    let newest: BTreeMap<_, _> = given.iter().map(|(name, _)| name).zip(0..).collect();
+    for ((name, value), at) in given.iter().zip(0..) {
+        if newest[name] == at
+            && let Err(advice) = converter.add(name, value)
+        {
+            converter.out.refused.push(format!("`{name}`: {advice}"));
+        }
+    }
+    converter.out
+}
+
+/// For a value that the library refuses with advice for Rust.
+pub(super) fn advice(name: &str) -> Option<&'static str> {
+    match name.trim_start_matches("topic.") {
+        "partitioner" => Some(PARTITIONER),
+        "group.protocol" | "partition.assignment.strategy" => Some(ASSIGNOR),
+        "group.id" => Some("remove it, and pass the group id as --subscription"),
+        "transactional.id" => Some("remove it, because the CLI uses no transactions"),
+        _ => None,
+    }
+}
+
+struct Converter<'a> {
+    given: &'a [(String, String)],
+    brokers: &'a str,
+    client: &'a ClientArgs,
+    out: Converted,
+}
+
+impl Converter<'_> {
+    fn add(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
+        // librdkafka repeats a value that it refuses.
+        if sets_secret(value) && !SECRETS.iter().any(|it| name.ends_with(it))
+            || value.contains("security.protocol")
+        {
+            return Err(
+                "its value contains another property; give each its own line or its own -X",
+            );
+        }
+        if self.is_unused(name) {
+            self.out.unused.push(name.to_owned());
+            return Ok(());
+        }
+        if value.contains("${") && self.get("config.providers").is_some() {
+            return Err("`config.providers` exist only in Java; write the value itself");
+        }
+        if let Some((_, new)) = RENAMED.iter().find(|(old, _)| *old == name) {
+            // Each client's number for the system's default.
+            self.out.set(new, if value == "-1" { "0" } else { value });
+            return Ok(());
+        }
+        match (name.trim_start_matches("topic."), value.to_ascii_lowercase().as_str()) {
+            ("bootstrap.servers" | "metadata.broker.list", _) => self.add_brokers(name, value),
+            ("auto.offset.reset", "earliest" | "smallest" | "beginning" | "none" | "error")
+            | ("partitioner.ignore.keys", "false") => {}
+            ("auto.offset.reset", _) => {
+                return Err(
+                    "a new subscription starts at the earliest record; set `start = \"latest\"` or `start = \
+                     \"earliest\"` in the file of --config",
+                );
+            }
+            ("partitioner.class", class) if class.ends_with(".internals.defaultpartitioner") => {}
+            ("partitioner.class" | "partitioner.ignore.keys", _) => return Err(PARTITIONER),
+            ("partition.assignment.strategy", _) => self.out.set(name, &assignors(value)),
+            ("sasl.jaas.config", _) => self.add_login(value)?,
+            (
+                "sasl.login.class"
+                | "sasl.login.callback.handler.class"
+                | "sasl.client.callback.handler.class",
+                _,
+            ) => return Err(OAUTH),
+            _ if name.starts_with("ssl.") => self.add_tls(name, value)?,
+            _ => self.out.set(name, value),
+        }
+        Ok(())
+    }
+
+    fn is_unused(&self, name: &str) -> bool {
+        let is_among = |starts: &[&str]| starts.iter().any(|it| name.starts_with(it));
+        match name.trim_start_matches("topic.") {
+            // A file may serve other programs too, but `-X` is meant for this one.
+            "group.id" | "enable.auto.commit" => last(&self.client.set, name).is_none(),
+            "auto.offset.reset" => !self.client.starts_at_earliest,
+            "ssl.truststore.location" => self.get("ssl.ca.location").is_some(),
+            _ => is_among(UNUSED) || self.client.oauth_command.is_some() && is_among(&OF_TOKENS),
+        }
+    }
+
+    /// The URL decides which cluster is meant.
+    fn add_brokers(&mut self, name: &str, value: &str) {
+        let listed: Vec<_> =
+            value.split(',').filter_map(|it| it.trim().rsplit("://").next()).collect();
+        if self.brokers.split(',').all(|it| listed.contains(&it.trim())) {
+            self.out.brokers = Some(listed.join(","));
+        } else {
+            self.out.unused.push(name.to_owned());
+        }
+    }
+
+    fn add_login(&mut self, config: &str) -> Result<(), &'static str> {
+        match jaas::parse(config)? {
+            Login::Token(_) if self.client.oauth_command.is_none() => return Err(OAUTH),
+            Login::Token(extensions) => self.out.token_extensions = extensions,
+            Login::Password { user, password } => {
+                if self.protocol_has("sasl")
+                    && self.get("sasl.mechanism").or_else(|| self.get("sasl.mechanisms")).is_none()
+                {
+                    return Err(
+                        "it has no mechanism; set `sasl.mechanism` to PLAIN for PlainLoginModule, or to \
+                         SCRAM-SHA-256 or SCRAM-SHA-512 for ScramLoginModule",
+                    );
+                }
+                self.out.set("sasl.username", &user);
+                self.out.set("sasl.password", &password);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_tls(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
+        let is_pem = |name| self.get(name).as_deref() == Some("pem");
+        match (name, value.to_ascii_lowercase().as_str()) {
+            ("ssl.endpoint.identification.algorithm", "") => self.out.set(name, "none"),
+            ("ssl.truststore.type", "pem" | "jks" | "pkcs12")
+            | ("ssl.keystore.type", "pem" | "pkcs12")
+            | ("ssl.keymanager.algorithm" | "ssl.trustmanager.algorithm", "pkix" | "sunx509") => {}
+            ("ssl.truststore.location", path)
+                if is_pem("ssl.truststore.type")
+                    || matches!(path.rsplit('.').next(), Some("pem" | "crt")) =>
+            {
+                self.out.set("ssl.ca.location", value)
+            }
+            ("ssl.truststore.location" | "ssl.truststore.type", _) => {
+                return Err(
+                    "only a PEM trust store can be read; save the output of `keytool -list -rfc -keystore FILE`, \
+                     and set `ssl.ca.location` to that file",
+                );
+            }
+            ("ssl.truststore.certificates", _) => self.out.set("ssl.ca.pem", &pem(value)),
+            ("ssl.keystore.type", _) => {
+                return Err(
+                    "only PEM and PKCS12 can be read; convert the store with `keytool -importkeystore \
+                     -deststoretype PKCS12`",
+                );
+            }
+            ("ssl.keystore.location", _) if is_pem("ssl.keystore.type") => {
+                self.out.set("ssl.certificate.location", value);
+                self.out.set("ssl.key.location", value);
+            }
+            ("ssl.keystore.key", _) => self.out.set("ssl.key.pem", &pem(value)),
+            ("ssl.keystore.certificate.chain", _) => {
+                self.out.set("ssl.certificate.pem", &pem(value))
+            }
+            // Java falls back from 1.3 to 1.2, unless `ssl.enabled.protocols` lacks that.
+            ("ssl.protocol", "tls" | "tlsv1.2" | "tlsv1.3") => self.require_tls_1_2(),
+            ("ssl.enabled.protocols", list) if list.contains("tlsv1.2") => self.require_tls_1_2(),
+            ("ssl.protocol" | "ssl.enabled.protocols", _) => {
+                return Err(
+                    "the CLI accepts TLS 1.2 and 1.3; for other limits, remove it, and set MinProtocol in OpenSSL's \
+                     configuration",
+                );
+            }
+            ("ssl.cipher.suites", list) if list.starts_with("tls_") => {
+                return Err("use OpenSSL's names, which `openssl ciphers -stdname` lists");
+            }
+            _ => self.out.set(name, value),
+        }
+        Ok(())
+    }
+
+    fn require_tls_1_2(&mut self) {
+        let has_tls = self.protocol_has("ssl") || self.client.oauth_command.is_some();
+        if has_tls && self.get("ssl.cipher.suites").is_none() {
+            self.out.set("ssl.cipher.suites", TLS_1_2_CIPHERS);
+        }
+    }
+
+    fn protocol_has(&self, part: &str) -> bool {
+        self.get("security.protocol").is_some_and(|it| it.contains(part))
+    }
+
+    fn get(&self, name: &str) -> Option<String> {
+        last(self.given, name)
+    }
+}
+
+/// The value that applies, in lower case.
+fn last(properties: &[(String, String)], name: &str) -> Option<String> {
+    let (_, value) = properties.iter().rfind(|(it, _)| it.trim_start_matches("topic.") == name)?;
+    Some(value.to_ascii_lowercase())
+}
+
+/// Restores the line ends that OpenSSL needs, and that a continued line has lost.
+fn pem(text: &str) -> String {
+    let mut lines = Vec::new();
+    for (index, part) in text.split("-----").enumerate() {
+        if index % 2 == 1 {
+            lines.push(format!("-----{part}-----"));
+        } else {
+            let digits: Vec<_> = part.chars().filter(|c| !c.is_whitespace()).collect();
+            lines.extend(digits.chunks(64).map(String::from_iter));
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Java's default list mixes both kinds of assignor, which librdkafka refuses. Such a member rebalances eagerly.
@@ -58,72 +318,4 @@ fn assignors(list: &str) -> String {
         names.retain(|it| it != "cooperative-sticky");
     }
     names.join(",")
-}
-
-/// Reads `MODULE required username="…" password="…";`.
-fn login(config: &str) -> Result<Vec<(String, String)>, &'static str> {
-    const EXPECTED: &str = "expected `required username=\"NAME\" password=\"PASSWORD\";` after the module, and no other option; or set `sasl.username` and `sasl.password`";
-    let words = words(config).ok_or(EXPECTED)?;
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    match words.first().and_then(|module| module.rsplit('.').next()) {
-        Some("PlainLoginModule" | "ScramLoginModule") => {}
-        Some("Krb5LoginModule") => {
-            return Err("set `sasl.kerberos.principal` and `sasl.kerberos.keytab` instead");
-        }
-        _ => {
-            return Err(
-                "only PLAIN and SCRAM logins are read from it; for tokens, remove it and pass --oauth-command",
-            );
-        }
-    }
-    match words[1..] {
-        [_, "username", user, "password", password]
-        | [_, "password", password, "username", user] => Ok(vec![
-            ("sasl.username".into(), user.into()),
-            ("sasl.password".into(), password.into()),
-        ]),
-        _ => Err(EXPECTED),
-    }
-}
-
-/// `None` if a quote is not closed.
-fn words(config: &str) -> Option<Vec<String>> {
-    let is_separator = |c: char| c.is_whitespace() || "=;".contains(c);
-    let (mut words, mut chars) = (Vec::new(), config.chars());
-    while let Some(first) = chars.find(|c| !is_separator(*c)) {
-        let mut word = String::new();
-        if "\"'".contains(first) {
-            loop {
-                match chars.next()? {
-                    '\\' => word.push(chars.next()?),
-                    c if c == first => break,
-                    c => word.push(c),
-                }
-            }
-        } else {
-            word.push(first);
-            word.extend(chars.by_ref().take_while(|c| !is_separator(*c)));
-        }
-        words.push(word);
-    }
-    Some(words)
-}
-
-/// Removes the escapes of a Java properties file from a login. In librdkafka's own properties, a backslash is text.
-pub(super) fn unescape((name, value): (String, String)) -> (String, String) {
-    if name != JAAS {
-        return (name, value);
-    }
-    let (mut plain, mut chars) = (String::new(), value.chars());
-    while let Some(c) = chars.next() {
-        plain.extend(match (c == '\\').then(|| chars.next()) {
-            Some(Some('u')) => {
-                let digits: String = chars.by_ref().take(4).collect();
-                u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32)
-            }
-            Some(escaped) => escaped,
-            None => Some(c),
-        });
-    }
-    (name, plain)
 }

@@ -1,16 +1,25 @@
 //! Connects to Kafka with the client options of the command line.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use procession::{ConsistentCrc32, ErrorKind, Fnv1a, KafkaLog, KafkaOptions, Protocol};
 
-use super::properties::{ClientArgs, SECRETS, sets_secret};
-use super::{java, oauth, properties_file};
+use super::java::{self, Converted};
+use super::properties::ClientArgs;
+use super::{oauth, properties_file};
 use crate::error::CliError;
+use crate::output::{info, logging};
 
 /// By broker list, so that the topics of a cluster share their token and their connections.
 static CLUSTERS: Mutex<BTreeMap<String, KafkaOptions>> = Mutex::new(BTreeMap::new());
+static NAMES_PARTITIONER: AtomicBool = AtomicBool::new(false);
+
+/// Whether the properties of an open topic have chosen a partitioner. Their file may be a pipe, so it is read once.
+pub(crate) fn names_partitioner() -> bool {
+    NAMES_PARTITIONER.load(Ordering::Relaxed)
+}
 
 pub(super) async fn connect(
     brokers: &str,
@@ -18,12 +27,12 @@ pub(super) async fn connect(
     client: &ClientArgs,
 ) -> Result<KafkaLog, CliError> {
     if topic.contains(',') {
-        return Err(format!("cannot open {topic:?}: only the source of `procession consume` can be several topics; name one").into());
+        return Err(format!("cannot open {topic:?}: only `consume`, `init` and `status` take several topics; name one").into());
     }
     options(brokers, topic, client)?.await.map_err(|e| match e.kind() {
         ErrorKind::NotFound => format!(
             "topic {topic:?} does not exist at {brokers}; correct the name, or create it with \
-             `kafka-topics.sh --create`"
+             `kafka-topics.sh --create`; `procession init` creates the park topic of a subscription"
         )
         .into(),
         _ => e.into(),
@@ -39,9 +48,13 @@ pub(crate) fn options(
     if let Some(options) = clusters.get(brokers) {
         return Ok(options.clone().topic(topic));
     }
-    let mut options = with_properties(KafkaLog::connect(brokers, topic), client)?;
+    let file = client.properties.as_deref().map(properties_file::read).transpose()?;
+    let given: Vec<_> = file.into_iter().flatten().chain(client.set.clone()).collect();
+    let converted = java::convert(&given, brokers, client);
+    let all_brokers = converted.brokers.as_deref().unwrap_or(brokers);
+    let mut options = with_properties(KafkaLog::connect(all_brokers, topic), &converted)?;
     if let Some(script) = client.oauth_command.clone() {
-        options = options.oauth_token(move || oauth::fetch(&script));
+        options = options.oauth_token(move || oauth::fetch(&script, &converted.token_extensions));
     }
     if let Some(bytes) = client.progress_bytes_max {
         options = options.progress_bytes_max(bytes);
@@ -51,38 +64,40 @@ pub(crate) fn options(
 }
 
 /// The library has methods for some properties, and refuses values that disagree with them.
-fn with_properties(mut options: KafkaOptions, client: &ClientArgs) -> Result<KafkaOptions, String> {
-    let file = client.properties.as_deref().map(properties_file::read).transpose()?;
-    let (mut last, mut has_java_login) = (BTreeMap::new(), false);
-    for (name, value) in file.into_iter().flatten().chain(client.set.clone()) {
-        // librdkafka repeats a value that it refuses.
-        if sets_secret(&value) && !SECRETS.iter().any(|it| name.ends_with(it)) {
-            return Err(format!(
-                "the value of `{name}` contains another property; give each its own line or its own -X"
-            ));
-        }
-        has_java_login |= name == java::JAAS;
-        for (name, value) in java::convert(name, value)? {
-            last.insert(name.trim_start_matches("topic.").to_owned(), value.to_ascii_lowercase());
-            options = options.set(name, value);
-        }
-    }
-    let get = |name| last.get(name).map(String::as_str);
-    if has_java_login
-        && get("security.protocol").is_some_and(|it| it.starts_with("sasl"))
-        && get("sasl.mechanism").or_else(|| get("sasl.mechanisms")).is_none()
-    {
-        return Err("the login in `sasl.jaas.config` has no mechanism; set `sasl.mechanism` to PLAIN for PlainLoginModule, \
-                    or to SCRAM-SHA-256 or SCRAM-SHA-512 for ScramLoginModule".to_owned());
-    }
-    options = match get("partitioner") {
+fn with_properties(
+    mut options: KafkaOptions,
+    converted: &Converted,
+) -> Result<KafkaOptions, String> {
+    let [partitioner, protocol, assignor] =
+        ["partitioner", "group.protocol", "partition.assignment.strategy"]
+            .map(|it| converted.get(it));
+    NAMES_PARTITIONER.store(partitioner.is_some(), Ordering::Relaxed);
+    options = match partitioner.as_deref() {
         Some("consistent" | "consistent_random") => options.router(ConsistentCrc32),
         Some("fnv1a" | "fnv1a_random") => options.router(Fnv1a),
         _ => options,
     };
-    Ok(match (get("group.protocol"), get("partition.assignment.strategy")) {
+    options = match (protocol.as_deref(), assignor.as_deref()) {
         (Some("consumer"), _) => options.protocol(Protocol::Consumer),
         (_, None | Some("cooperative-sticky")) => options,
         (_, Some(_)) => options.protocol(Protocol::Eager),
-    })
+    };
+    let mut refused = converted.refused.clone();
+    for (name, value) in &converted.properties {
+        if let Err(error) = options.check_property(name, value) {
+            let advice = java::advice(name).map(|it| format!("`{name}`: {it}"));
+            refused.push(advice.unwrap_or_else(|| error.to_string()));
+        }
+        options = options.set(name, value);
+    }
+    if !refused.is_empty() {
+        return Err(format!("cannot use these Kafka properties:\n  {}", refused.join("\n  ")));
+    }
+    if !converted.unused.is_empty() {
+        info(&format!("these Kafka properties are not used: {}", converted.unused.join(", ")));
+    }
+    if converted.get("debug").is_some_and(|it| !it.is_empty()) {
+        logging::debug_kafka();
+    }
+    Ok(options)
 }

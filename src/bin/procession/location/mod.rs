@@ -1,6 +1,8 @@
 //! Names a log on the command line, and opens it for reading or writing.
 
 #[cfg(feature = "kafka")]
+mod jaas;
+#[cfg(feature = "kafka")]
 mod java;
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -10,6 +12,7 @@ mod open;
 mod properties;
 #[cfg(feature = "kafka")]
 mod properties_file;
+mod related;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -17,9 +20,10 @@ use procession::AnyLog;
 pub(crate) use procession::location::Location;
 
 #[cfg(feature = "kafka")]
-pub(crate) use self::kafka::options as kafka_options;
-pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
+pub(crate) use self::kafka::{names_partitioner, options as kafka_options};
+pub(crate) use self::open::{IfMissing, Readable, migrate_if_unreadable, open_for_writing};
 pub(crate) use self::properties::{ClientArgs, sets_secret};
+pub(crate) use self::related::{beside, split_topics, with_login_of};
 use crate::error::CliError;
 
 /// For clap's `value_parser`.

@@ -17,12 +17,17 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// For a token that does not say when it expires.
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(60);
-const EXPECTED: &str = "it must print a JWT, or a JSON object with `access_token` or `token`, and optionally `expires_in` in seconds and `extensions`; run it in a shell to see its output";
+const EXPECTED: &str = "it must print only a token, or a JSON object with `access_token`, `accessToken` or `token`, and optionally `expires_in` in seconds and `extensions`; run it in a shell to see its output";
 
-pub(super) fn fetch(script: &str) -> Result<OAuthToken, BoxError> {
+/// The extensions that the command prints override `extensions`.
+pub(super) fn fetch(
+    script: &str,
+    extensions: &BTreeMap<String, String>,
+) -> Result<OAuthToken, BoxError> {
     let started = SystemTime::now();
     let output = run(script)?;
-    Ok(parse(output.trim_start_matches('\u{feff}').trim(), started).ok_or(EXPECTED)?)
+    Ok(parse(output.trim_start_matches('\u{feff}').trim(), started, extensions.clone())
+        .ok_or(EXPECTED)?)
 }
 
 fn run(script: &str) -> Result<String, BoxError> {
@@ -69,19 +74,25 @@ fn output_of(child: &mut Child) -> Result<String, BoxError> {
 
 #[derive(Deserialize)]
 struct Answer {
+    #[serde(alias = "accessToken", alias = "AccessToken")]
     access_token: Option<String>,
+    #[serde(alias = "Token")]
     token: Option<String>,
     /// Some servers send it as a string.
+    #[serde(alias = "expiresIn", alias = "ExpiresIn")]
     expires_in: Option<Value>,
     extensions: Option<BTreeMap<String, String>>,
 }
 
-fn parse(output: &str, now: SystemTime) -> Option<OAuthToken> {
-    let answer = match claims(output) {
-        Some(_) => serde_json::from_value(serde_json::json!({"token": output})),
-        None => serde_json::from_str(output),
+fn parse(output: &str, now: SystemTime, mut all: BTreeMap<String, String>) -> Option<OAuthToken> {
+    let answer = match serde_json::from_str(output) {
+        Ok(object @ Value::Object(_)) => object,
+        // What `jq` prints for a missing field.
+        Ok(Value::Null) => return None,
+        _ => serde_json::json!({"token": output.trim_matches(['"', '\''])}),
     };
-    let Answer { access_token, token, expires_in, extensions } = answer.ok()?;
+    let Answer { access_token, token, expires_in, extensions } =
+        serde_json::from_value(answer).ok()?;
     let value = access_token.or(token).filter(|it| is_token(it))?;
     let stated = match expires_in {
         Some(seconds) => Some(after(now, &seconds)?),
@@ -91,7 +102,8 @@ fn parse(output: &str, now: SystemTime) -> Option<OAuthToken> {
     let claimed = claims(&value).and_then(|it| after(UNIX_EPOCH, &it["exp"]));
     let expiry = stated.into_iter().chain(claimed).min().unwrap_or(now + LIFETIME_DEFAULT);
     let mut token = OAuthToken::new(value, expiry);
-    for (name, value) in extensions.unwrap_or_default() {
+    all.extend(extensions.unwrap_or_default());
+    for (name, value) in all {
         token = token.extension(name, value);
     }
     Some(token)

@@ -113,6 +113,24 @@ pub(crate) async fn open_for_writing(
     }
 }
 
+/// For a command that reads before it writes. Reading alone refuses PostgreSQL tables that are too old.
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(clippy::unused_async, unused_variables, reason = "nothing else is migrated")
+)]
+pub(crate) async fn migrate_if_unreadable(location: &Location) -> Result<(), CliError> {
+    #[cfg(feature = "postgres")]
+    if let Location::Postgres(url) = location
+        && let Err(error) = PostgresLog::connect(&url.0).keep_schema().await
+    {
+        if error.kind() != ErrorKind::Version {
+            return Err(error.into());
+        }
+        PostgresLog::connect(&url.0).must_exist().await?;
+    }
+    Ok(())
+}
+
 /// Where there are no sockets, it takes the lock.
 async fn share(options: OpenOptions) -> Result<FileLog, Error> {
     #[cfg(unix)]

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 /// How the names of secret properties end.
-pub(super) const SECRETS: [&str; 6] = [
+pub(super) const SECRETS: [&str; 8] = [
+    ".keystore.key",
+    ".user.info",
     ".password",
     ".passphrase",
     ".client.secret",
@@ -24,12 +26,22 @@ pub(crate) struct ClientArgs {
     /// Read properties from a file with one NAME=VALUE per line, such as the client.properties of Kafka's tools
     #[arg(long, value_name = "FILE", display_order = 801)]
     pub(super) properties: Option<PathBuf>,
-    /// Log in to Kafka with the token that this shell command prints: a JWT, or JSON with `access_token`
+    /// Log in to Kafka with the token that this shell command prints, alone or in JSON as `access_token`
     #[arg(long, value_name = "CMD", display_order = 802)]
     pub(super) oauth_command: Option<String>,
     /// The brokers' offset.metadata.max.bytes [default: 4096]
     #[arg(long, value_name = "BYTES", display_order = 803)]
     pub(crate) progress_bytes_max: Option<usize>,
+    /// The command consumes, and has no setting that overrides `auto.offset.reset`.
+    #[arg(skip)]
+    pub(crate) starts_at_earliest: bool,
+}
+
+impl ClientArgs {
+    /// Whether the command may log in.
+    pub(crate) const fn has_properties(&self) -> bool {
+        self.properties.is_some() || self.oauth_command.is_some() || !self.set.is_empty()
+    }
 }
 
 /// Whether the text contains a secret property and its value.

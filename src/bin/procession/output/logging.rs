@@ -9,10 +9,11 @@ use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::{messages, respell};
+use super::messages;
 
 /// Starts the targets of all the library's crates.
 const LIBRARY: &str = "procession";
+const KAFKA_TARGET: &str = "procession::kafka";
 /// Has the warnings of a PostgreSQL server, such as those of a migration.
 const SERVER_TARGET: &str = "sqlx::postgres::notice";
 /// Logs how a consumer has ended, which the command reports from its result.
@@ -29,6 +30,7 @@ const DETAIL_TARGETS: [&str; 3] = [
 ];
 
 static IS_SERVICE: AtomicBool = AtomicBool::new(false);
+static DEBUGS_KAFKA: AtomicBool = AtomicBool::new(false);
 /// Set by [`log_warnings`].
 static IF_STUCK: OnceLock<&str> = OnceLock::new();
 
@@ -51,6 +53,13 @@ pub(crate) fn log_warnings(if_stuck: &'static str) {
     tracing::callsite::rebuild_interest_cache();
 }
 
+/// Also prints the lines that librdkafka's property `debug` selects.
+#[cfg(feature = "kafka")]
+pub(crate) fn debug_kafka() {
+    DEBUGS_KAFKA.store(true, Ordering::Relaxed);
+    tracing::callsite::rebuild_interest_cache();
+}
+
 pub(crate) fn is_service() -> bool {
     IS_SERVICE.load(Ordering::Relaxed)
 }
@@ -66,6 +75,9 @@ struct Events {
 impl Subscriber for Events {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let (level, target) = (*metadata.level(), metadata.target());
+        if target == KAFKA_TARGET && DEBUGS_KAFKA.load(Ordering::Relaxed) {
+            return !metadata.is_span();
+        }
         metadata.is_event()
             && level <= level_max()
             && (target.starts_with(LIBRARY) || (target == SERVER_TARGET && level <= Level::WARN))
@@ -77,7 +89,7 @@ impl Subscriber for Events {
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(level_max())
+        Some(if DEBUGS_KAFKA.load(Ordering::Relaxed) { LevelFilter::DEBUG } else { level_max() })
     }
 
     fn event(&self, event: &Event<'_>) {
@@ -132,18 +144,14 @@ impl Fields {
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         match field.name() {
-            "message" => self.message = respell::keys_in(&format!("{value:?}")),
-            "group" => {
-                let key = respell::key(&format!("{value:?}"));
-                self.add(field, &format_args!("{key}"), key.as_str().into());
-            }
+            "message" => self.message = format!("{value:?}"),
             _ => self.add(field, value, format!("{value:?}").into()),
         }
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
-            "message" => self.message = respell::keys_in(value),
+            "message" => value.clone_into(&mut self.message),
             _ => self.add(field, &value, value.into()),
         }
     }

@@ -7,9 +7,9 @@ pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod phrases;
 pub(crate) mod record;
-pub(crate) mod remedies;
-pub(crate) mod respell;
+mod remedies;
 pub(crate) mod table;
+pub(crate) mod wording;
 
 use std::io::{self, Write};
 

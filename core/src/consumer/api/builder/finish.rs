@@ -7,6 +7,7 @@ use super::ConsumerBuilder;
 use super::copies::CopyingStore;
 use super::external::ExternalStore;
 use crate::Error;
+use crate::Remedy;
 use crate::consumer::api::consumer::Consumer;
 use crate::consumer::api::stream::Deliveries;
 use crate::consumer::config::{Options, Policy, limit_records};
@@ -38,10 +39,13 @@ impl ConsumerBuilder {
         }
         let needs_groups = self.options.tenant.is_some() || self.options.keeps_newest;
         if needs_groups && (self.executor.is_some() || self.options.order != Order::PerGroup) {
-            return Err(self.options.refusal(
-                &self.subscription.name,
-                "`tenant` and `keep_newest` require `Order::PerGroup` and the default executor",
-            ));
+            return Err(self
+                .options
+                .refusal(
+                    &self.subscription.name,
+                    "tenants and `keep_newest` require the default executor and",
+                )
+                .with_remedy(Remedy::OrderPerKey));
         }
         if self.options.keeps_newest && self.options.has_inbox {
             return Err(self.options.refusal(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::serialize;
 use crate::executor::{BarrierWait, GroupState, Hold};
 use crate::types::{GroupKey, Offset, PartitionId, Stored, Timestamp};
+use crate::wording;
 
 /// What a group is doing; see [`Handle::explain_group`](crate::Handle::explain_group).
 #[derive(Clone, Debug, PartialEq)]
@@ -290,7 +291,7 @@ impl fmt::Display for GroupStatus {
             None => f.write_str("(no key)")?,
         }
         if let Some(tenant) = &self.tenant {
-            write!(f, " of tenant \"{tenant}\"")?;
+            write!(f, " of tenant \"{}\"", wording::tenant(tenant))?;
         }
         write!(f, " in partition {}", self.partition.partition)?;
         if self.partition.log.get() > 0 {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// What helps if more groups lag than can be isolated.
-pub(crate) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or add what is not set yet: `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
+pub(crate) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise the memory budget, or add what is not set yet: tenants, `park_when_full` or, on Kafka, `progress_overflow`";
 
 /// Whether a consumer works; see [`Handle::health`](crate::Handle::health).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl HealthProblem {
     }
 
     pub(crate) const fn redrives_blocked(partitions: usize) -> Self {
-        let remedy = "their redrives wait for keys that are stuck in theirs; fix or discard those";
+        let remedy = "their redrives wait for keys that are stuck in theirs; fix those";
         Self::PartitionsBlocked { partitions, remedy }
     }
 }

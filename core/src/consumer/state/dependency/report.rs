@@ -7,6 +7,7 @@ use super::limit::Pushback;
 use super::{Dependency, RECENT};
 use crate::runtime::later;
 use crate::types::GroupKey;
+use crate::wording;
 
 impl Dependency {
     /// The latest failure, if records wait for an outage that is not that of one tenant.
@@ -58,7 +59,9 @@ impl Dependency {
                 caller.failing, caller.error
             ));
         }
-        let owner = tenant.map(|name| format!("tenant \"{name}\": ")).unwrap_or_default();
+        let owner = tenant
+            .map(|name| format!("tenant \"{}\": ", wording::tenant(name)))
+            .unwrap_or_default();
         (!parts.is_empty()).then(|| owner + &parts.join("; "))
     }
 }

@@ -168,8 +168,8 @@ impl State {
             return;
         }
         let error = self.config.error(ErrorKind::Full).with_hint(
-            "`until_end` cannot reach the end: after a resize, records that wait for their parked groups fill the \
-             partition; redrive or discard those groups, or raise `budget`",
+            "this run cannot reach the end: after a resize, records that wait for their parked groups fill the \
+             partition; redrive those groups, or raise the memory budget",
         );
         self.fail(self.config.in_partition(error, partition), effects);
     }

@@ -64,7 +64,7 @@ impl State {
         if self.config.options.out_of_range == OutOfRange::Latest {
             // It also passes records that exist, whose letters a claim would retire again.
             let error = self.config.error(ErrorKind::Trimmed).in_partition(id).at_offset(offset);
-            let hint = "retention has deleted records during a replay, and `OutOfRange::Latest` would lose their \
+            let hint = "retention has deleted records during a replay, and continuing at the latest offset (`out_of_range`) would lose their \
                         dead letters; seek to the earliest or the latest offset, which restores them";
             self.fail(error.with_hint(hint), effects);
         }

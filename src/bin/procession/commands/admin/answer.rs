@@ -7,13 +7,13 @@ use serde_json::Value;
 
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
-use crate::output::{Output, note, phrases, remedies, respell};
+use crate::output::{Output, note, phrases};
 
 /// A string or a number that is safe to print; `-` if it is missing.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => names::escaped(&remedies::translate(&respell::keys_in(text))),
+        Value::String(text) => names::escaped(text),
         other => names::escaped(&other.to_string()),
     }
 }

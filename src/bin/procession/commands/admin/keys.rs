@@ -212,17 +212,17 @@ pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<S
         Some(format!("to drop this record: {}", server.command(&words)))
     };
     let lines = match group["state"].as_str().unwrap_or_default() {
+        // Only this record is known to be the cause. Others may fail or hang because of an outage.
         "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
         "running" | "backing_off" | "postponed" | "paused" if group["key_paused"] == true => {
-            vec![keyed("to end the pause", "resume"), skip()]
+            vec![keyed("to end the pause", "resume")]
         }
         "running" => vec![
             keyed("to cancel the turn and run it again", "retry --force"),
             keyed("to start no more turns", "pause"),
-            skip(),
         ],
         "backing_off" | "postponed" => {
-            vec![keyed("to start no more turns", "pause"), skip()]
+            vec![keyed("to start no more turns", "pause")]
         }
         "paused" => {
             let tenant = (!group["tenant"].is_null()).then(|| {
@@ -230,7 +230,7 @@ pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<S
                 format!("if its tenant is paused: {}", server.command(&words))
             });
             let all = format!("if all keys are paused: {}", server.command("resume --all"));
-            vec![tenant, Some(all), skip()]
+            vec![tenant, Some(all)]
         }
         "parked" | "cascading" => {
             let log = group["log"].as_str().filter(|_| names_log);

@@ -103,10 +103,7 @@ impl Server {
                 "the admin token is {}; set {TOKEN_VARIABLE} or pass --token-file",
                 if self.token.is_some() { "wrong" } else { "missing" }
             ),
-            _ if body["error"].is_string() => text(&body["error"])
-                .replace("set `consumer`", "set --consumer")
-                .replace("set `reorder=true`", "run `procession parked release`")
-                .replace("set `force=true`", "pass --force"),
+            _ if body["error"].is_string() => text(&body["error"]),
             404 => format!(
                 "{url} has no route /api/{route}; upgrade the application if it has an older version of procession, \
                  or correct the URL"

@@ -185,7 +185,13 @@ fn letters(server: &Server, view: &Value) -> String {
     if records == 0 {
         return String::new();
     }
-    let line = |records: u64, whose: &str, selector: &str| {
+    let line = |records: u64, totals: &Value, whose: &str, selector: &str| {
+        if is_redriving(totals) {
+            return format!(
+                "{}{whose}; their redrive is in progress\n",
+                count(records, "dead letter")
+            );
+        }
         let command = server.command(&format!("redrive {selector}"));
         format!("{}{whose}; after fixing the cause: {command}\n", count(records, "dead letter"))
     };
@@ -194,12 +200,20 @@ fn letters(server: &Server, view: &Value) -> String {
     let of_tenant = |it: &Value| {
         let whose = format!(" of tenant \"{}\"", tenant_name(&it["name"]));
         let records = it["dead_letters"].as_u64().unwrap_or_default();
-        let line = line(records, &whose, &tenants::option(&it["name"]));
+        let line = line(records, it, &whose, &tenants::option(&it["name"]));
         format!("  {line}    last error: {}\n", text(&it["last_error"]))
     };
     let by_tenant: String =
         items(&listed["tenants"]).iter().take(KEYS_MAX).map(of_tenant).collect();
-    failed_keys(&listed) + &line(records, "", "--all") + &by_tenant
+    failed_keys(&listed) + &line(records, &listed, "", "--all") + &by_tenant
+}
+
+/// Whether a redrive covers all keys of these totals. An older server says that only of the keys that it lists.
+fn is_redriving(totals: &Value) -> bool {
+    let requested = items(&totals["groups"]).iter().filter(|it| it["redrive_requested"] == true);
+    let listed =
+        requested.filter_map(|it| it["dead_letters"].as_u64()).fold(0, u64::saturating_add);
+    totals["dead_letters"] == totals["redriving"].as_u64().unwrap_or(listed)
 }
 
 /// The first keys with dead letters, parked ones first.
@@ -214,6 +228,7 @@ fn failed_keys(listed: &Value) -> String {
         let [partition, offset, records, kind, error] =
             ["partition", "offset", "dead_letters", "kind", "last_error"]
                 .map(|field| text(&it[field]));
+        let kind = if it["redrive_requested"] == true { kind + ", redriving" } else { kind };
         table.row(
             [key_name(&it["key"]), partition, offset, records, kind],
             vec![format!("last error: {error}")],

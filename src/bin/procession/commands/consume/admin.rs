@@ -6,7 +6,7 @@ use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
 use super::keys::has_seen_tenant;
-use crate::commands::token::{self, TOKEN_VARIABLE};
+use crate::commands::token;
 use crate::error::CliError;
 use crate::output::{info, names};
 
@@ -50,10 +50,8 @@ impl AdminArgs {
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }
-        let server = admin.serve(address).map_err(|error| {
-            let set_token = format!("set {TOKEN_VARIABLE} or pass --admin-token-file");
-            format!("--admin {address}: cannot {error}").replace("set a token", &set_token)
-        })?;
+        let server =
+            admin.serve(address).map_err(|error| format!("--admin {address}: cannot {error}"))?;
         info(&format!("admin: {}", server.url()));
         Ok(Some(server))
     }

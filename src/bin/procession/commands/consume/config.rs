@@ -47,6 +47,9 @@ const OWN_KEYS: [&str; 21] = [
 pub(super) struct Config {
     #[serde(skip)]
     pub(super) settings: ConsumerSettings,
+    /// Whether those have `start`.
+    #[serde(skip)]
+    pub(super) has_start: bool,
     pub(super) concurrency: Option<NonZeroU16>,
     pub(super) workers: Option<NonZeroU16>,
     #[serde(deserialize_with = "timeout")]
@@ -148,8 +151,9 @@ impl Config {
         {
             return Err(toml::de::Error::custom(format!("`{key}` needs `tenant_separator`")));
         }
+        let has_start = library.contains_key("start");
         let settings = ConsumerSettings::deserialize(from(library))?;
-        Ok(Self { settings, ..Self::deserialize(from(own))? })
+        Ok(Self { settings, has_start, ..Self::deserialize(from(own))? })
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use procession::{AbsentKey, ConsumerBuilder, Control, Error, GroupKey, Handle, Order};
 
 use super::config::{AbsentKeyName, Config, OrderName, tenant_of};
+use crate::key_format::KeyFormat;
 use crate::output::{names, note};
 
 /// The hashes of recent tenants. The consumer forgets a tenant between its records, but `admin limit` must know it.
@@ -106,8 +107,22 @@ pub(super) async fn copy_pauses(handle: &Handle, config: &Config) -> Result<(), 
 }
 
 /// What avoids a stop at a failed record.
-pub(super) fn remedy_for_stop(config: &Config) -> &'static str {
-    if config.order == OrderName::Partition { "set `on_exhausted`" } else { "pass --park" }
+pub(super) const fn advice_for_stop(config: &Config) -> &'static str {
+    match config.order {
+        OrderName::Key => "\nTo set a failing key aside and continue with the others, pass --park.",
+        OrderName::Partition => "",
+    }
+}
+
+/// The line of the configuration that extracts the ordering key.
+pub(super) fn ordering_setting(config: &Config) -> String {
+    match (&config.ordering_key, &config.ordering_payload) {
+        (Some(format), _) => format!("ordering_key = \"{format}\""),
+        (_, Some(KeyFormat::Json(pointer))) => format!("ordering_payload = {pointer:?}"),
+        _ => {
+            format!("ordering_header = {:?}", config.ordering_header.as_deref().unwrap_or_default())
+        }
+    }
 }
 
 pub(super) fn has_seen_tenant(tenant: &GroupKey) -> bool {

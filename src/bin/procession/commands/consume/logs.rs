@@ -7,7 +7,8 @@ use super::config::{Config, PolicyName};
 use super::sources;
 use crate::commands::letters;
 use crate::error::CliError;
-use crate::location::{IfMissing, Location, open_for_writing};
+use crate::location::{IfMissing, Location, open_for_writing, with_login_of};
+use crate::output::note;
 
 pub(super) struct Logs<'a> {
     args: &'a Args,
@@ -88,7 +89,16 @@ impl<'a> Logs<'a> {
             return Ok(log.clone());
         }
         let if_locked = format!("Stop that process first, or pass another log to {setting}.");
-        let log = open(self.args, location, IfMissing::Create(None), &if_locked).await?;
+        let source = &self.args.log.location;
+        if matches!(location, Location::File(_)) && !matches!(source, Location::File(_)) {
+            note(&format!(
+                "{setting} names the local folder {location}, which a replica on another host or in a new container \
+                 cannot reach; use a log on the source's server, which `procession init` creates"
+            ));
+        }
+        let log =
+            open(self.args, &with_login_of(source, location), IfMissing::Create(None), &if_locked)
+                .await?;
         self.others.push((location.clone(), log.clone()));
         Ok(log)
     }

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use procession::{Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Summary, Turn, Warning};
+use procession_core::Remedy;
 
 pub(crate) use self::args::Args;
 use self::config::{Config, PolicyName};
@@ -27,8 +28,9 @@ use self::logs::Logs;
 use self::pipe::Printer;
 use self::verdict::{Halt, Verdict};
 use crate::error::CliError;
+use crate::location::Location;
 use crate::output::names::{self, shell_word};
-use crate::output::{LogFormat, Output, Pipe, logging, note, respell};
+use crate::output::{LogFormat, Output, Pipe, logging, note};
 use crate::stop;
 
 /// The default numbers of commands and of requests that run at once.
@@ -42,6 +44,7 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
     config.concurrency = args.concurrency.or(config.concurrency);
     config.on_exhausted = args.park.clone().map(PolicyName::Park).or(config.on_exhausted);
     let client = &mut args.log.client;
+    client.starts_at_earliest = !config.has_start;
     client.progress_bytes_max = client.progress_bytes_max.or(config.progress_bytes_max);
     if let Some(format) = config.key_format.clone() {
         names::set_key_format(format);
@@ -54,7 +57,8 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
             record_headers: config.record_headers.clone(),
             portable_headers: config.portable_headers,
             unwrap_events: config.unwrap_events,
-            names_logs: sources::are_several(&args),
+            // A folder's name differs between hosts.
+            names_logs: !matches!(args.log.location, Location::File(_)),
         },
         threads: settings::workers(&config),
         until_end: args.until_end,
@@ -142,14 +146,15 @@ async fn consume(
     let interrupted = commands.inspect(|all| all.stop()).map_or(0, |all| all.interrupted())
         + endpoint.map_or(0, |it| it.interrupted());
     match (result, halt.get()) {
+        (Err(e), _) if e.remedy() == Some(Remedy::OrderingKey) => {
+            Err(format!("{e} `{}`", keys::ordering_setting(config)).into())
+        }
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
         (_, Some(Halt::PipeClosed)) => Ok(()),
         (Err(e), None) => {
             let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            let message = respell::keys_in(&e.to_string());
-            let remedy = keys::remedy_for_stop(config);
-            Err((message.replace("set `on_exhausted`", remedy) + &cause).into())
+            Err(format!("{e}{cause}{}", keys::advice_for_stop(config)).into())
         }
         (Ok(summary), None) => report(&summary, interrupted, config),
     }
@@ -175,7 +180,7 @@ fn print_warnings(
         // The handler is the CLI's own, so its user has no remedy for that warning.
         if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
             let advice = if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
-            note(&respell::keys_in(&format!("{warning}{advice}")));
+            note(&format!("{warning}{advice}"));
         }
     })
 }

@@ -5,7 +5,7 @@ use procession::{ConsumerBuilder, Handle};
 use super::args::Args;
 use super::config::Config;
 use crate::error::CliError;
-use crate::location::Location;
+use crate::location::{Location, split_topics};
 use crate::output::note;
 
 pub(super) fn are_several(args: &Args) -> bool {
@@ -23,10 +23,7 @@ pub(super) async fn locations(args: &Args, config: &Config) -> Result<Vec<Locati
     };
     let at = |topic: &str| Location::Kafka { brokers: brokers.clone(), topic: topic.to_owned() };
     if !args.pattern {
-        let mut topics: Vec<_> = topic.split(',').map(str::trim).collect();
-        topics.sort_unstable();
-        topics.dedup();
-        return Ok(topics.into_iter().map(at).collect());
+        return Ok(split_topics(&args.log.location));
     }
     if !args.until_end && config.controls.is_none() {
         return Ok(Vec::new());

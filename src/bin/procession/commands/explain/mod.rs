@@ -298,7 +298,7 @@ async fn explain<'a>(
     (progress, deleted): (&Progress, Option<Deleted>),
     entries: &[&'a Entry<'a>],
 ) -> Result<Explanation<'a>, CliError> {
-    let Subject { args, log, name: subscription, ref offsets, .. } = *subject;
+    let Subject { log, name: subscription, ref offsets, .. } = *subject;
     let (info, isolated) = (log.info(), progress.isolated());
     let hash = GroupCursor::hash(Some(key.as_ref()));
     let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
@@ -340,19 +340,13 @@ async fn explain<'a>(
             "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `procession admin explain` shows what it waits for."
                 .to_owned(),
         );
-    } else if let Some(head) = waiting {
+    } else if waiting.is_some() {
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
             State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `procession admin explain` shows its current turn.",
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `procession admin explain` shows retries and pauses.",
         }.to_owned());
-        let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(subscription));
-        advice.push(format!(
-            "If the record can never succeed, use `procession admin skip`, or stop the members and run: procession skip {log} --subscription={name} \
-             --partition {partition} --offset {}",
-            head.offset
-        ));
     }
     advice.extend(own.iter().map(|entry| redrive_advice(entry, subject.names_source)));
     if let Some(opaque) = opaque {

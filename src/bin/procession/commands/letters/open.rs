@@ -9,7 +9,7 @@ use procession::{
 
 use super::args::{Kind, LetterLog, Selection};
 use crate::error::CliError;
-use crate::location::{IfMissing, Readable, open_for_writing};
+use crate::location::{IfMissing, Readable, migrate_if_unreadable, open_for_writing};
 use crate::output::names;
 
 /// Works while a consumer has the log open. Never creates files.
@@ -28,6 +28,7 @@ pub(super) async fn read_only(at: &LetterLog) -> Result<Arc<dyn Log>, CliError> 
 
 /// Takes the lock of a file log, or connects to the process that has it.
 pub(super) async fn for_writing(at: &LetterLog) -> Result<AnyLog, CliError> {
+    migrate_if_unreadable(&at.location).await?;
     // Check first: opening another log for writing would run its recovery.
     drop(read_only(at).await?);
     let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \

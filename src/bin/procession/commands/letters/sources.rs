@@ -3,14 +3,12 @@
 use std::thread;
 use std::time::Duration;
 
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use procession::location::{Location, PostgresUrl};
 use procession::{ErrorKind, GroupLetters, Letters, SeekTo};
 
 use super::args::LetterLog;
 use crate::commands::subscriptions::Subscriptions;
 use crate::error::CliError;
-use crate::location::LogArgs;
+use crate::location::{LogArgs, beside};
 use crate::output::note;
 use crate::output::phrases::records;
 
@@ -86,21 +84,4 @@ async fn check(
         Ok(()) => {}
     }
     Ok(())
-}
-
-/// The log of this name in the same file system, cluster or database as `log`.
-fn beside(log: &Location, name: &str) -> Location {
-    match log {
-        Location::File(_) => Location::File(name.into()),
-        Location::Kafka { brokers, .. } => {
-            Location::Kafka { brokers: brokers.clone(), topic: name.to_owned() }
-        }
-        Location::Postgres(PostgresUrl(url)) => {
-            let (address, query) = url.split_once('?').unwrap_or((url, ""));
-            let log = format!("log={}", utf8_percent_encode(name, NON_ALPHANUMERIC));
-            let query: Vec<_> =
-                query.split('&').map(|it| if it.starts_with("log=") { &log } else { it }).collect();
-            Location::Postgres(PostgresUrl(format!("{address}?{}", query.join("&"))))
-        }
-    }
 }

@@ -7,6 +7,9 @@ use procession_input::{Error, ErrorKind, Format, Options, Reader, Row};
 
 use crate::output::{names, note};
 
+/// [`Rows`], perhaps with further checks.
+pub(super) type Records = Box<dyn Iterator<Item = <Rows as Iterator>::Item> + Send>;
+
 /// An iterator over records with their line numbers. Errors name the input, the line and the cause.
 pub(super) struct Rows {
     reader: Reader<Box<dyn Read + Send>>,

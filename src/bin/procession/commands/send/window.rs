@@ -10,7 +10,7 @@ use futures::executor::block_on;
 use futures::{FutureExt, SinkExt, StreamExt};
 use procession::{Budget, Error, Producer, Receipt, Record, SendError, Sending};
 
-use super::rows::Rows;
+use super::rows::Records;
 use crate::error::CliError;
 use crate::stop;
 
@@ -34,8 +34,7 @@ enum Event {
 }
 
 /// Stops at the first bad row, failed send or signal, and then waits for the records in flight.
-pub(super) async fn send(mut rows: Rows, producer: &Producer) -> Result<Outcome, CliError> {
-    rows.print_notes();
+pub(super) async fn send(rows: Records, producer: &Producer) -> Result<Outcome, CliError> {
     let (signal, signalled) = oneshot::channel();
     let mut signalled = signalled.fuse();
     stop::on_signal(move || signal.send(()).unwrap_or(()), || ())?;
@@ -156,7 +155,7 @@ impl Failed {
 }
 
 /// Reads on a thread, so that receipts and signals are handled while the input is silent.
-fn read_ahead(rows: Rows) -> Result<mpsc::Receiver<<Rows as Iterator>::Item>, CliError> {
+fn read_ahead(rows: Records) -> Result<mpsc::Receiver<<Records as Iterator>::Item>, CliError> {
     let (mut sender, receiver) = mpsc::channel(READ_AHEAD);
     let reading = thread::Builder::new().spawn(move || {
         // Fails only when the receiver has stopped.

@@ -55,8 +55,7 @@ impl Connector {
         async move {
             std::future::poll_fn(|cx| transport.poll_ready(cx)).await?;
             let connected = tokio::time::timeout(limit, transport.call(uri)).await;
-            let connection = connected.map_err(|_| format!("no connection within {limit:?}"))??;
-            Ok(connection)
+            connected.map_err(|_| format!("no connection within {limit:?}"))?.map_err(explain)
         }
         .boxed()
     }
@@ -105,6 +104,18 @@ fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
             Err("this build of the CLI has no TLS; install it with `--features http-tls`".into())
         }
         false => Ok(tcp),
+    }
+}
+
+/// rustls has no variant and no sentence for this common mistake.
+fn explain(error: impl Into<BoxError>) -> BoxError {
+    const MARKED_AS_CA: &str = "invalid peer certificate: the server's certificate is marked as a CA, which is the \
+        default of `openssl req -x509`; create it again with `-addext basicConstraints=critical,CA:FALSE`";
+    let error = error.into();
+    if root_cause(&*error).to_string().contains("CaUsedAsEndEntity") {
+        MARKED_AS_CA.into()
+    } else {
+        error
     }
 }
 

@@ -32,6 +32,7 @@ use self::event::Events;
 use self::threads::Threads;
 use self::url::{Url, UrlParser};
 use crate::error::CliError;
+use crate::size;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "HTTP endpoint")]
@@ -47,8 +48,8 @@ pub(super) struct HttpArgs {
     /// A batch that fails is split until single records do. --concurrency defaults to 8 times N.
     #[arg(long, value_name = "N", requires = "http", conflicts_with = "exec", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     http_batch: Option<u16>,
-    /// The approximate limit for the body of a batch; a larger record goes alone
-    #[arg(long, value_name = "BYTES", requires = "http_batch", default_value = "65536")]
+    /// The approximate limit for the body of a batch, such as 1MiB; a larger record goes alone
+    #[arg(long, value_name = "BYTES", requires = "http_batch", default_value = "65536", value_parser = bytes)]
     http_batch_bytes: NonZeroUsize,
     #[command(flatten)]
     credentials: CredentialArgs,
@@ -116,4 +117,9 @@ impl Push {
             None => consumer.run(move |turn| Arc::clone(&endpoint).post(turn)).await,
         }
     }
+}
+
+fn bytes(text: &str) -> Result<NonZeroUsize, &'static str> {
+    let bytes = size::parse(text).and_then(|it| NonZeroUsize::new(it.try_into().ok()?));
+    bytes.ok_or("expected a whole number above 0, such as 65536, 500kB or 1MiB")
 }

@@ -1,0 +1,79 @@
+//! The parts of a message that depend on who reads it: keys, and the means to fix a fault.
+//!
+//! Errors and warnings carry them as values. They become text in many places, such as logs and the admin API, so the
+//! [`Wording`] belongs to the process.
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use crate::ids::GroupKey;
+
+static WORDING: OnceLock<Wording> = OnceLock::new();
+
+/// A means to fix a fault that has one name in Rust and another in the CLI. `Display` prints that name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Accepting the loss of parked records.
+    AbandonLetters,
+    /// Accepting the loss of damaged data in a file log.
+    SkipCorruption,
+    /// The setting that extracts the ordering key.
+    OrderingKey,
+    /// Ordering records per key.
+    OrderPerKey,
+    /// The setting that names a key's tenant.
+    Tenants,
+    /// The source of Kafka's OAuth tokens.
+    OAuthToken,
+    /// The assignment strategy of a Kafka consumer group.
+    Assignor,
+}
+
+impl Remedy {
+    /// Its name in the Rust API.
+    #[must_use]
+    pub const fn in_rust(self) -> &'static str {
+        match self {
+            Self::AbandonLetters => "`abandon_letters()`",
+            Self::SkipCorruption => "`skip_corruption(true)`",
+            Self::OrderingKey => "`ordering_key`",
+            Self::OrderPerKey => "`Order::PerGroup`",
+            Self::Tenants => "`ConsumerBuilder::tenant`",
+            Self::OAuthToken => "`KafkaOptions::oauth_token`",
+            Self::Assignor => "`KafkaOptions::protocol`",
+        }
+    }
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(WORDING.get().map_or_else(|| self.in_rust(), |it| (it.remedy)(*self)))
+    }
+}
+
+/// How a program whose users write no Rust renders these values.
+#[derive(Clone, Copy, Debug)]
+pub struct Wording {
+    /// Renders a key, without quotes.
+    pub key: fn(&GroupKey) -> String,
+    /// Renders a tenant, without quotes.
+    pub tenant: fn(&GroupKey) -> String,
+    /// Names a remedy.
+    pub remedy: fn(Remedy) -> &'static str,
+}
+
+impl Wording {
+    /// Applies to all later messages of the process. The first call decides.
+    pub fn install(self) {
+        WORDING.get_or_init(|| self);
+    }
+}
+
+pub(crate) fn key(key: &GroupKey) -> String {
+    WORDING.get().map_or_else(|| key.to_string(), |it| (it.key)(key))
+}
+
+pub(crate) fn tenant(tenant: &GroupKey) -> String {
+    WORDING.get().map_or_else(|| tenant.to_string(), |it| (it.tenant)(tenant))
+}

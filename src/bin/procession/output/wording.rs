@@ -1,0 +1,23 @@
+//! Renders the keys and remedies of the library's messages as the CLI accepts them.
+
+use procession_core::{Remedy, Wording};
+
+use super::names;
+
+pub(crate) fn install() {
+    Wording { key: |key| names::of_group(Some(key)), tenant: names::exact, remedy }.install();
+}
+
+const fn remedy(remedy: Remedy) -> &'static str {
+    match remedy {
+        Remedy::AbandonLetters => "--abandon-letters",
+        Remedy::SkipCorruption => "`procession consume --skip-corruption`",
+        // `consume` adds the one that is set.
+        Remedy::OrderingKey => "the setting",
+        Remedy::OrderPerKey => "`order = \"key\"`",
+        Remedy::Tenants => "`tenant_separator`",
+        Remedy::OAuthToken => "--oauth-command",
+        Remedy::Assignor => "`-X partition.assignment.strategy=NAME`",
+        _ => remedy.in_rust(),
+    }
+}

@@ -1,0 +1,98 @@
+//! `init`, and a consumer with the configuration that it prints.
+
+use std::net::TcpListener;
+
+use rustix::process::Signal;
+
+use crate::support::{Folder, wait_until};
+
+/// Parks, pauses and redrives across a restart. `log` includes its options, and every secret contains "secret".
+pub(crate) fn check(folder: &Folder, log: &str, name: &str) {
+    let init = format!("init {log} --subscription {name}");
+    let (first, second) = (folder.run(&init), folder.run(&init));
+    assert!(!format!("{first:?}").contains("secret") && first.err.contains("created"), "{first:?}");
+    assert!(first.out == second.out && !second.err.contains("created"), "{second:?}");
+    first.ok();
+    folder.write("c.toml", second.ok());
+    folder.write("token", "0123456789abcdef0123456789abcdef");
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let consume = format!(
+        "consume {log} --subscription {name} --config c.toml --log-format json --admin {address} \
+         --admin-token-file token --exec grep"
+    );
+    let admin = |words| folder.run(&format!("admin --url {address} --token-file token {words}"));
+    let send = |rows| folder.pipe(format!("k,n\n{rows}"), &format!("send {log} --key k")).ok();
+
+    send("a,bad\na,later\n");
+    let consumer = folder.start(&format!("{consume} -v bad || exit 65"));
+    wait_until(|| admin("status").out.contains("2 dead letters"));
+    assert!(admin("pause b").ok().contains("stored"));
+    consumer.signal(Signal::TERM);
+    consumer.wait().ok();
+
+    send("b,paused\nc,free\n");
+    let mut consumer = folder.start(&format!("{consume} ."));
+    assert!(consumer.line().contains("free"));
+    admin("redrive a").ok();
+    assert!(consumer.line().contains("bad"));
+    assert!(consumer.line().contains("later"));
+    admin("resume b").ok();
+    assert!(consumer.line().contains("paused"));
+    consumer.signal(Signal::TERM);
+    let ended = consumer.wait();
+    assert!(ended.code == Some(0) && !ended.err.contains(r#""level":"warn""#), "{ended:?}");
+}
+
+#[test]
+fn a_file_log_is_set_up() {
+    let folder = Folder::new();
+    check(&folder, "orders", "billing/eu");
+    assert!(folder.ok("retention billing_eu-parked").contains("finished records older than 7d"));
+    folder.send("other-parked", &[("a", "1")]);
+    folder.run("init orders --subscription other").fails(&["a log of other records"]);
+    folder.run("init other-parked --subscription other").fails(&["another --subscription"]);
+    assert!(folder.ok("retention other-parked").contains("keeps every record"));
+}
+
+#[cfg(feature = "kafka-ssl")]
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_topic_is_set_up_with_the_properties_of_a_java_client() {
+    use crate::kafka::{topic, variable};
+
+    let (folder, name, brokers) =
+        (Folder::new(), topic("open-init"), variable("PROCESSION_KAFKA_SECURE"));
+    for user in ["reader", "writer"] {
+        let lines = [
+            &format!("bootstrap.servers={brokers}, {}", brokers.replace("127.0.0.1", "localhost")),
+            "security.protocol SASL_SSL\nsasl.mechanism: SCRAM-SHA-256\nssl.protocol=TLSv1.2",
+            &format!(
+                "sasl.jaas.config=a.ScramLoginModule required \\\n username='{user}' password='{user}-secret';"
+            ),
+            &format!(
+                "ssl.truststore.type=PEM\nssl.truststore.location={}",
+                variable("PROCESSION_KAFKA_CA")
+            ),
+            "schema.registry.url=unused\nbasic.auth.user.info=a:secret\nkey.serializer=a.B",
+            "group.id=old\nauto.offset.reset=earliest\nmax.request.size=1000000\nacks=all",
+        ];
+        folder.write(user, lines.join("\n"));
+    }
+    let log = format!("kafka://{brokers}/{name} --properties");
+    let refused = folder.run(&format!("init {log} reader --subscription {name}"));
+    refused.fails(&["cleanup.policy=compact", "max.message.bytes=1114124"]);
+    assert_eq!(refused.err.matches("\nkafka-topics.sh ").count(), 3, "{refused:?}");
+    check(&folder, &format!("{log} writer"), &name);
+
+    let unfit =
+        procession::KafkaLog::connect(variable("PROCESSION_KAFKA"), format!("{name}-2-parked"));
+    unfit
+        .create(1.try_into().unwrap(), 1)
+        .topic_config("cleanup.policy", "compact")
+        .connect_blocking()
+        .unwrap();
+    let changes = "--add-config cleanup.policy=delete,retention.ms=-1,max.message.bytes=1114124";
+    for _ in 0..2 {
+        folder.run(&format!("init {log} writer --subscription {name}-2")).fails(&[changes]);
+    }
+}
