@@ -22,7 +22,7 @@ use crate::log::{Log, Position};
 use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{GroupKey, LetterKind, Offset, Partition, Stored, TenantRule, UNKEYED_GROUP};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Remedy, wording};
 
 /// How often a partition is read if retention removes records meanwhile.
 const READS_MAX: u32 = 4;
@@ -288,7 +288,8 @@ impl Letters {
         {
             return Err(self
                 .error(ErrorKind::Config)
-                .with_hint("this consumer has no tenants; set `tenant`"));
+                .with_hint("this consumer has no tenants; set")
+                .with_remedy(Remedy::Tenants));
         }
         let mut selected = Vec::new();
         for (mut entry, stored) in groups {
@@ -317,7 +318,7 @@ impl Letters {
         let error = self.error(ErrorKind::Mismatch).with_hint(format!(
             "the tenant of a key of subscription \"{}\" is unknown, because an older release or another tenant \
              function is involved; nothing was changed; select by key, or use the running consumer: its admin \
-             page, `procession admin` or `Handle::letters`",
+             page, `procession admin`, or in Rust `Handle::letters`",
             origin.subscription
         ));
         group.into_iter().fold(error, Error::in_group)
@@ -572,6 +573,7 @@ impl Letters {
         if let Some(tenant) = &self.tenant {
             let entries = self.list().await?;
             if entries.is_empty() {
+                let tenant = wording::tenant(tenant);
                 let hint =
                     format!("tenant \"{tenant}\" has no unfinished dead letters; check its name");
                 return Err(self.error(ErrorKind::NotFound).with_hint(hint));

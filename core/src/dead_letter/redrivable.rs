@@ -15,7 +15,7 @@ use super::scan::end_of;
 use crate::log::{Log, Position};
 use crate::store::Key;
 use crate::types::{Partition, Progress, Stored};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Remedy};
 
 impl Letters {
     /// Checks that a stopped consumer would carry out a [redrive](Self::redrive) when it starts. Writes nothing.
@@ -115,8 +115,9 @@ impl Letters {
             if end <= offset || times.get(&offset).is_some_and(|it| *it != time(&stored)) {
                 return Err(self.refused_redrive(format!(
                     "the source log was restored or truncated, and has lost the record at {partition}:{offset}; save \
-                     the letters with `Letters::show_all` or `procession parked show`, run the consumer once with \
-                     `abandon_letters()`, redrive those that remain, and send the others again"
+                     the letters with `procession parked show`, run the consumer once with \
+                     {}, redrive those that remain, and send the others again",
+                    Remedy::AbandonLetters
                 )));
             }
         }
@@ -158,8 +159,9 @@ async fn compare(
     if loaded.loss == Some(Loss::HeldRecords) {
         return Ok(Some(Finding::Refused(format!(
             "partition {partition}: parked records are missing, so the consumer does not start; seek to an earlier \
-             offset (`procession seek`) to replay them, and then run once with `abandon_letters()`; without the \
-             seek, that accepts the loss"
+             offset (`procession seek`) to replay them, and then run once with {}; without the \
+             seek, that accepts the loss",
+            Remedy::AbandonLetters
         ))));
     }
     let entries = groups.iter().filter_map(|it| loaded.index.group(&it.group));

@@ -100,7 +100,7 @@ impl TenantLimits {
         let is_zero =
             [self.weight, self.burst].contains(&Some(0)) || self.turns_per_second == Some(Rate(0));
         (is_zero || self.concurrency == Some(0)).then_some(
-            "the weight and the limits of a tenant must be above zero; call `pause_tenant` to stop its turns",
+            "the weight and the limits of a tenant must be above zero; pause the tenant to stop its turns",
         )
     }
 

@@ -4,6 +4,7 @@ use std::ffi::{CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::time::{Duration, UNIX_EPOCH};
 
+use procession_core::Remedy;
 use rdkafka::bindings::{self, rd_kafka_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::NativeClientConfig;
@@ -152,8 +153,7 @@ unsafe extern "C" fn refresh<C: Context>(
     // SAFETY: librdkafka passes a live client and its context; the reason is copied.
     unsafe {
         let Some(tokens) = (*context.cast::<C>()).tokens() else { return };
-        let token =
-            tokens.get().map_err(|cause| format!("the `oauth_token` provider failed: {cause}"));
+        let token = tokens.get().map_err(|cause| format!("{} failed: {cause}", Remedy::OAuthToken));
         if let Err(reason) = token.and_then(|token| set_token(client, &token)) {
             let reason = CString::new(reason.replace('\0', " ")).unwrap_or_default();
             bindings::rd_kafka_oauthbearer_set_token_failure(client, reason.as_ptr());

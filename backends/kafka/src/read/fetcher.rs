@@ -233,7 +233,7 @@ impl Fetcher {
                 let last_error = last_error.or_else(|| self.client.last_failure());
                 let hint = last_error.unwrap_or_else(|| {
                     match self.longer_wait() {
-                        Some(_) => "no broker responded within `connect_within`",
+                        Some(_) => "no broker responded in time (in Rust, see `connect_within`)",
                         None => "the brokers send no records; check the fetch quota, or for slow tiered storage, raise `fetch.wait.max.ms` above 5000",
                     }
                     .to_owned()

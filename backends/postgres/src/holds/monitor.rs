@@ -65,7 +65,7 @@ fn warn(log: &str, holds: &Holds, subscriptions: &mut Warned, snapshots: &mut Wa
                 log,
                 subscription = &*hold.subscription,
                 "the subscription has no members, and keeps {:.1} MiB that retention would remove; run it, or delete it \
-                 with `remove_subscription` or `procession remove-subscription`",
+                 with `procession remove-subscription`",
                 hold.bytes as f64 / f64::from(1 << 20)
             );
         }

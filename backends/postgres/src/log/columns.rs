@@ -28,6 +28,7 @@ pub(super) fn check_size(info: &LogInfo, record: &Record) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::new(ErrorKind::TooLarge, format!("send to log {:?}", info.name)).with_hint(format!(
-        "the record has {size} bytes, the limit is {limit}; raise `record_bytes_max` or store the payload elsewhere"
+        "the record has {size} bytes, the limit is {limit}; store the payload elsewhere, or raise \
+         `record_bytes_max` in Rust"
     )))
 }

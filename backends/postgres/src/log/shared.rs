@@ -207,7 +207,7 @@ fn explain_full(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Full => error.with_hint(
             "the database's disk has no space to move sent records into the log; add space, or set a small limit with \
-             `procession retention`, and keep each subscription running, without `until_end`",
+             `procession retention`, and keep each subscription running, also at the end of the log",
         ),
         _ => error,
     }

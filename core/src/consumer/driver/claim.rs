@@ -124,7 +124,7 @@ pub(super) async fn claim(
         {
             return Err(error(ErrorKind::NotYetWritten).at_offset(progress.next).with_hint(format!(
                 "the log ends at {end}, below the committed offset; if it was recreated, reset the \
-                 subscription with `OffsetStore::forget`"
+                 subscription with `procession seek --to earliest`, or in Rust `OffsetStore::forget`"
             )));
         }
         let had_cursors = progress.isolated().is_some();

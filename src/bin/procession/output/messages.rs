@@ -40,7 +40,6 @@ pub(crate) fn info(message: &impl Display) {
 
 /// Escapes control characters. Only JSON shows the level and the `fields`.
 pub(crate) fn print(level: Level, message: &str, mut fields: Map<String, Value>) {
-    let message = super::remedies::translate(message);
     let line = if is_json() {
         let time = humantime::format_rfc3339_millis(SystemTime::now());
         fields.insert("time".to_owned(), time.to_string().into());

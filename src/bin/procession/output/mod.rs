@@ -7,7 +7,6 @@ pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod phrases;
 pub(crate) mod record;
-mod remedies;
 pub(crate) mod table;
 pub(crate) mod wording;
 

@@ -453,12 +453,12 @@ fn refused(partition: PartitionId, code: Code, retryable: bool) -> Error {
     error.with_hint(match code {
         Code::InvalidCommitOffsetSize => {
             "the commit of all partitions exceeds the `max.message.bytes` of `__consumer_offsets`; \
-             raise that, or lower `KafkaOptions::progress_bytes_max`"
+             raise that, or lower `progress_bytes_max`"
                 .to_owned()
         }
         Code::OffsetMetadataTooLarge => {
             "the commit metadata exceeds the broker's `offset.metadata.max.bytes`; set \
-             `KafkaOptions::progress_bytes_max` to that limit (1024 on Azure Event Hubs)"
+             `progress_bytes_max` to that limit (1024 on Azure Event Hubs)"
                 .to_owned()
         }
         _ => code.to_string(),

@@ -18,7 +18,7 @@ use crate::types::{
     Budget, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp,
     UNKEYED_GROUP,
 };
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, wording};
 
 /// What a member reads for one chunk, in equal parts for the partitions. The next chunks catch up with the rest.
 const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
@@ -136,6 +136,7 @@ impl SplitCheck {
             if let Some(group) = rekeyed.key().filter(|key| **key != UNKEYED_GROUP)
                 && let Some(other) = self.splits.see(partition, stored, group)
             {
+                let group = wording::key(group);
                 let error = engine.config.error(ErrorKind::Config).at_offset(stored.offset);
                 self.failure.get_or_insert_with(|| error.with_hint(format!(
                     "the log was resized, and the ordering key \"{group}\" now has records in partitions {other} and \

@@ -25,7 +25,7 @@ use crate::types::{
     Checkpoint, Claim, Continuation, Epoch, LogName, Marks, Offset, Partition, PartitionId,
     Progress, Record, Replay,
 };
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Remedy, wording};
 
 /// What a claim found in the dead-letter logs.
 pub(crate) enum Indexes {
@@ -64,9 +64,11 @@ pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<()
         None => Ok(()),
         Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
             "keys are held in dead-letter log {name}, which no configured policy uses; continuing would \
-             reorder their records; configure that log; if it is gone, seek back to replay their records, and run \
-             once with `abandon_letters()`; if you use a mirror of it, {AFTER_A_COPY}"
-        ))),
+             reorder their records; configure that log again, as in `on_exhausted`; if it is gone, seek back to \
+             replay their records, and run \
+             once with {}; if you use a mirror of it, {AFTER_A_COPY}",
+            Remedy::AbandonLetters
+        )).with_remedy(Remedy::AbandonLetters)),
     }
 }
 
@@ -532,7 +534,10 @@ async fn check_replay(
         return Ok(());
     };
     let offset = last.stored.offset;
-    let key = last.stored.key().map_or_else(|| "no key".to_owned(), |key| format!("key \"{key}\""));
+    let key = last
+        .stored
+        .key()
+        .map_or_else(|| "no key".to_owned(), |key| format!("key \"{}\"", wording::key(key)));
     let error = engine.config.error(ErrorKind::Trimmed).in_partition(partition).at_offset(offset);
     Err(error.with_hint(format!(
         "cannot replay this record in order: a later record with {key} is parked, and retention has deleted \
@@ -564,7 +569,7 @@ fn replay_of(progress: &Progress, log: LogName) -> Result<Option<(Replay, Progre
 fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32) -> Warning {
     let error = format!(
         "the process ended {crashes} times while the redrives of this partition made no progress; redrive one \
-         group at a time to find the record, then skip or supersede it"
+         group at a time to find the record, then supersede it, or skip it so that it never runs"
     );
     Warning::Failed { partition, offset, group, becomes: "remains a dead letter", error }
 }
@@ -585,9 +590,9 @@ fn report_foreign(engine: &Engine, log: &str, count: usize) -> Result<(), Error>
     );
     if !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
-            "{cause}; continuing would reorder them; redrive or discard them with the previous setting \
-             running, or run once with `abandon_letters()` to discard them"
-        )));
+            "{cause}; continuing would reorder them; redrive them with the previous setting running; to discard \
+             them instead, run once with"
+        )).with_remedy(Remedy::AbandonLetters));
     }
     tracing::warn!(subscription = &*engine.config.subscription, "{cause}; discarding them");
     Ok(())
@@ -603,9 +608,8 @@ fn report_displaced(engine: &Engine, log: &str, count: usize) -> Result<(), Erro
     );
     if !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Mismatch).with_hint(format!(
-            "{cause}; save them with `Letters::show_all` or `procession parked show`, then run once with \
-             `abandon_letters()` to discard them"
-        )));
+            "{cause}; save them with `procession parked show`; then, to discard them, run once with"
+        )).with_remedy(Remedy::AbandonLetters));
     }
     tracing::warn!(subscription = &*engine.config.subscription, "{cause}; discarding them");
     Ok(())

@@ -6,11 +6,11 @@ use crate::consumer::report::Warning;
 use crate::dead_letter::{Loss, Replaced, ReplacedLetters};
 use crate::log::Log;
 use crate::types::{Partition, PartitionId};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Remedy};
 
-/// The remedy for parked records in a mirrored log.
-pub(super) const AFTER_A_COPY: &str = "save the parked records, seek back to the time of the oldest one, discard \
-     them, and run once with `abandon_letters()`; see \"Recovering from a disaster\" in the manual";
+/// The remedy for parked records in a mirrored log. [`Remedy::AbandonLetters`] ends it.
+pub(super) const AFTER_A_COPY: &str = "follow \"Recovering from a disaster\" in the manual: save the parked \
+    records, seek back to the time of the oldest one, discard them, and run once with";
 
 /// Logs a transient error, and waits before the retry.
 pub(super) async fn back_off(engine: &Engine, log: usize, error: &Error) {
@@ -41,9 +41,8 @@ pub(super) fn report_loss(
     if loss == Loss::HeldRecords && !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Trimmed).in_partition(partition).with_hint(format!(
             "parked records are missing from log \"{log}\", and newer records of their keys would overtake \
-             them; seek to an earlier offset (`procession seek`) to replay them, and then run once with \
-             `abandon_letters()`; without the seek, that accepts the loss"
-        )));
+             them; seek to an earlier offset (`procession seek`) to replay them, or they are lost; then run once with"
+        )).with_remedy(Remedy::AbandonLetters));
     }
     engine.warn(&Warning::DeadLettersLost { partition, log });
     Ok(())
@@ -73,7 +72,7 @@ pub(super) fn report_replaced(
         return Err(engine.config.error(ErrorKind::Mismatch).in_partition(partition).with_hint(format!(
             "log \"{log}\" is a copy, so its {held} parked records of this partition cannot be redriven, and newer \
              records of their keys would overtake them; {AFTER_A_COPY}"
-        )));
+        )).with_remedy(Remedy::AbandonLetters));
     }
     let records = found.iter().map(|it| it.letters).sum();
     if records > 0 {

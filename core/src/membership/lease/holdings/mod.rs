@@ -202,7 +202,7 @@ impl Holdings {
         effects.warning = (!effects.lost.is_empty()).then(|| {
             format!(
                 "the lease of {:?} ended before it was renewed, so this member has lost its partitions and joins \
-                 again; if the process is often paused for that long, raise `lease`",
+                 again; if the process is often paused for that long, give it more CPU time, or in Rust raise `lease`",
                 self.member.lease
             )
         });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use procession_core::{Claim, Error, ErrorKind, Event, Offset, OutOfRange, PartitionId};
+use procession_core::{Claim, Error, ErrorKind, Event, Offset, OutOfRange, PartitionId, Remedy};
 use rdkafka::TopicPartitionList;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -22,7 +22,7 @@ const SEEK_HINT: &str = "use `procession seek` to move the subscription to a tim
      election, or to an offset from which it may continue";
 
 /// What to do if the brokers lack KIP-848.
-const OLD_BROKER_HINT: &str = "`Protocol::Consumer` needs Kafka 4.0 or later; upgrade the brokers, or choose another protocol";
+const OLD_BROKER_HINT: &str = "the group protocol `consumer` needs Kafka 4.0 or later; upgrade the brokers, or choose another protocol";
 
 impl PollLoop {
     pub(super) fn on_error(
@@ -246,7 +246,8 @@ impl PollLoop {
                     .with_hint(format!(
                         "the log ends at offset {high}, below the consumer's position; if the \
                          topic was recreated, connect again to read it from its first record; \
-                         otherwise reset the subscription with `KafkaStore::forget`"
+                         otherwise reset the subscription with `procession seek --to earliest`, or in Rust \
+                         `KafkaStore::forget`"
                     ));
                 self.inlet.event(Event::Failed(error));
                 // Do not commit: progress of the old topic would apply to the new one.
@@ -259,7 +260,7 @@ impl PollLoop {
             _ => {
                 let error = self.error(ErrorKind::Trimmed, partition).at_offset(from).with_hint(
                     "records were deleted before this subscription processed them; to continue without \
-                     them, seek the partition to `earliest`, or set `ConsumerBuilder::out_of_range`",
+                     them, seek the partition to `earliest`, or set `out_of_range`",
                 );
                 return self.inlet.event(Event::Failed(error));
             }
@@ -312,10 +313,12 @@ const fn is_unreadable(code: Code) -> bool {
 fn hint(code: Code, reason: &str) -> String {
     match code {
         Code::InconsistentGroupProtocol => {
-            "other members of the consumer group use a different assignment strategy; select \
-             theirs with `KafkaOptions::protocol`, or stop them first if it is none of \
-             `cooperative-sticky`, `range` and `roundrobin`"
-                .to_owned()
+            format!(
+                "other members of the consumer group use a different assignment strategy; select \
+             theirs with {}, or stop them first if it is none of \
+             `cooperative-sticky`, `range` and `roundrobin`",
+                Remedy::Assignor
+            )
         }
         Code::InvalidSessionTimeout => {
             "`session.timeout.ms` must be between the broker's `group.min.session.timeout.ms` \
