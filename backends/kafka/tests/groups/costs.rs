@@ -194,7 +194,8 @@ fn a_redrive_stores_the_results_of_many_records_together() {
         let since = Instant::now();
         wait_for(&member, records);
         let traffic = rig.meter.take(&format!("{records} redriven in {:?}", since.elapsed()));
-        assert!(traffic.appends as u128 <= 3 + since.elapsed().as_millis() / 300);
+        // One for each commit interval.
+        assert!(traffic.appends as u128 <= 3 + since.elapsed().as_millis() / 250);
         member.leave();
     }
 }

@@ -330,7 +330,7 @@ pub enum Warning {
         /// How many of its groups are blocked or retrying.
         groups: usize,
     },
-    /// Retention removed records that this subscription had not handled.
+    /// Retention or compaction removed records that this subscription had not handled.
     ///
     /// Remedy: Recover those records from their source. Raise the retention, or reduce the lag.
     Skipped {

@@ -173,13 +173,13 @@ impl fmt::Display for Warning {
             Self::Skipped { partition, from, to } => write!(
                 f,
                 "partition {partition}: skipped offsets {from}..{to}, because retention \
-                 deleted unprocessed records; increase the retention or reduce the lag"
+                 or compaction deleted unprocessed records; increase the retention or reduce the lag"
             ),
             Self::HeldBack { partition, groups, records } => write!(
                 f,
                 "partition {partition}: {groups} blocked or retrying keys hold {records} \
                  records, over half of its share of the budget; other keys stall when it is full, unless \
-                 these can be isolated, or read again from a log without compaction; fix the failures, \
+                 these can be isolated, or read again from the log; fix the failures, \
                  raise the memory budget or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {

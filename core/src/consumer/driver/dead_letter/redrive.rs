@@ -21,10 +21,8 @@ use crate::{Error, ErrorKind};
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
 /// After each write, redrives wait a few round trips for the listener, because the new record could be a command. So
-/// the next write of results follows after this many times as long as the last one took, up to [`WRITE_PAUSE_MAX`].
+/// the next write of results follows after this many times as long as the last one took, up to the commit interval.
 const WRITE_PAUSE_FACTOR: u32 = 10;
-/// A crash repeats the redriven records of at most this time.
-const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn redrive_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
@@ -187,7 +185,8 @@ pub(super) async fn control_record_loop(engine: &Engine) {
                 if !is_stored {
                     sleep(engine, RETRY_AFTER).await;
                 } else if is_interim && !took.is_zero() {
-                    sleep(engine, (took * WRITE_PAUSE_FACTOR).min(WRITE_PAUSE_MAX)).await;
+                    sleep(engine, (took * WRITE_PAUSE_FACTOR).min(engine.options().commit_every))
+                        .await;
                 }
                 engine.update(|state, effects| {
                     state.dead_letters().resume_flush(log, claim);
