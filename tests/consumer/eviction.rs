@@ -206,7 +206,7 @@ fn a_restart_beside_stuck_keys_reads_few_finished_records() {
                 _ => Ok(()),
             };
             let summary = run_during(&world, builder, handler, async |_: &Handle| {
-                world.sleep(ms(5_000)).await
+                world.sleep(ms(5_000)).await;
             });
             (summary.records_done, summary.turns_failed)
         };

@@ -26,7 +26,7 @@ impl Sink {
 
     /// Fails unless the sink goes on to the call's records.
     pub(crate) async fn accept(&self, world: &World, turns: usize) -> Result<(), Failure> {
-        let draw = self.random.lock().unwrap().u8(..30);
+        let draw = self.random.lock().expect("no call panics").u8(..30);
         let failure = match (self.is_over_quota(world.runtime.now()), draw) {
             (true, 0..10) | (_, 0) => Failure::postpone_tenant(QUOTA_PER),
             (true, 10..20) | (_, 1) => Failure::postpone(QUOTA_PER),
@@ -47,7 +47,7 @@ impl Sink {
     }
 
     fn is_over_quota(&self, now: Instant) -> bool {
-        let mut used = self.used.lock().unwrap();
+        let mut used = self.used.lock().expect("no call panics");
         *used = if now < used.0 + QUOTA_PER { (used.0, used.1 + 1) } else { (now, 1) };
         used.1 > QUOTA
     }

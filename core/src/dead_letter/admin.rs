@@ -241,7 +241,7 @@ impl Letters {
             if heads.is_outdated(&indexes.by_origin) {
                 heads = Heads::default();
                 self.letters(partition, end, &indexes, |stored, letter, _| {
-                    heads.add(stored, letter)
+                    heads.add(stored, letter);
                 })
                 .await?;
             }

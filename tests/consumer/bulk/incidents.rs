@@ -91,7 +91,7 @@ fn a_quota_of_fewer_records_than_a_bulk_does_not_stall_it() {
             Ok(CALL)
         };
         site.during(Bulk::new(100), site.guide(), sink, async |_| {
-            site.world.sleep(4000 * SECOND / records_max).await
+            site.world.sleep(4000 * SECOND / records_max).await;
         });
         println!("{:?} at {records_max} records a second", site.calls().pop().unwrap().at);
         site.assert_done(1000);
@@ -108,7 +108,7 @@ fn bulks_are_full_again_soon_after_an_outage() {
     for failure in failures {
         let site = Site::new(1, 0);
         site.during(Bulk::new(100), site.guide(), quota(u32::MAX, 2..20, failure), async |_| {
-            site.traffic(25).await
+            site.traffic(25).await;
         });
         let sizes =
             Vec::from_iter(site.sizes().iter().filter(|it| it.0 >= 20 * SECOND).map(|it| it.1));

@@ -220,7 +220,7 @@ fn stuck_keys_stall_neither_a_compacted_topic_nor_one_far_from_its_size_limit() 
 fn a_rolling_deploy_beside_stuck_and_parked_keys_repeats_and_reorders_nothing() {
     let rig = Rig::new(6, &[]);
     let join = |number: usize| {
-        let builder = rig.parking().observer(rig.source.recorder.member(&format!("m{number}")));
+        let builder = rig.parking().observer(rig.source.recorder.member(format!("m{number}")));
         let (events, is_fixed) = (rig.source.events.clone(), number >= 6);
         let handler = move |turn: Turn| {
             let result = if is_fixed { Ok(()) } else { verdict(&turn) };

@@ -78,7 +78,7 @@ impl Fetcher {
     pub(crate) fn start(&self, claim: Claim, from: Offset) {
         let skippable = self.inlet.skippable(claim).iter().collect();
         self.update(claim, |position| {
-            (position.next, position.skippable) = (Some(from), skippable)
+            (position.next, position.skippable) = (Some(from), skippable);
         });
     }
 

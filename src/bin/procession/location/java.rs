@@ -229,7 +229,7 @@ impl Converter<'_> {
                 if is_pem("ssl.truststore.type")
                     || matches!(path.rsplit('.').next(), Some("pem" | "crt")) =>
             {
-                self.out.set("ssl.ca.location", value)
+                self.out.set("ssl.ca.location", value);
             }
             ("ssl.truststore.location" | "ssl.truststore.type", _) => {
                 return Err(
@@ -250,7 +250,7 @@ impl Converter<'_> {
             }
             ("ssl.keystore.key", _) => self.out.set("ssl.key.pem", &pem(value)),
             ("ssl.keystore.certificate.chain", _) => {
-                self.out.set("ssl.certificate.pem", &pem(value))
+                self.out.set("ssl.certificate.pem", &pem(value));
             }
             // Java falls back from 1.3 to 1.2, unless `ssl.enabled.protocols` lacks that.
             ("ssl.protocol", "tls" | "tlsv1.2" | "tlsv1.3") => self.require_tls_1_2(),

@@ -37,7 +37,7 @@ fn turn() -> Turn {
     turn
 }
 
-fn failures() -> [Failure; 4] {
+fn failures() -> [Failure; 5] {
     [
         Failure::transient("a").retry_after(Duration::from_secs(3)),
         Failure::unavailable("b"),

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
-use std::time::Duration;
 
 use futures::future::join_all;
 

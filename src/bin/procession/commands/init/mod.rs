@@ -51,7 +51,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     match &args.log.location {
         #[cfg(feature = "kafka")]
         crate::location::Location::Kafka { brokers, .. } => {
-            kafka::set_up(&args, brokers, &mut report).await?
+            kafka::set_up(&args, brokers, &mut report).await?;
         }
         _ => stored::set_up(&args, &mut report).await?,
     }

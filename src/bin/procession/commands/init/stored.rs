@@ -13,7 +13,7 @@ use crate::output::info;
 use crate::output::names::shell_word;
 
 /// For the finished records of the park log. It keeps the others.
-const RETAIN_FOR: Duration = Duration::from_hours(7 * 24);
+const RETAIN_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) async fn set_up(args: &Args, report: &mut Report) -> Result<(), CliError> {
     let (at, name) = (&args.log.location, args.name_of(Role::Parked));
