@@ -33,13 +33,15 @@ fn failures_keep_their_class_and_a_panic_is_an_attempt() {
     let (turn, reply) = worker.next();
     assert_eq!((turn.records().len(), turn.record_id().log), (3, site.log.info().uuid));
     reply.send(Err(Failure::transient("busy").after_first(1))).unwrap();
+    // The first panic is that of two records, so it only shortens the turn.
+    drop(worker.expect("1", 2));
     drop(worker.expect("1", 2));
     worker.expect("1", 3).send(Err(Failure::permanent("no such account"))).unwrap();
     let handle = server.handle.clone();
     let error = server.join().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Exhausted);
     assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "no such account");
-    assert_eq!((handle.counts().records_done, handle.counts().turns_panicked), (1, 1));
+    assert_eq!((handle.counts().records_done, handle.counts().turns_panicked), (1, 2));
     worker.stop();
 }
 
