@@ -1,12 +1,11 @@
 //! Keeps calls small at the start, and while the sink refuses all of them.
 //!
-//! **At the start,** if calls have a timeout. A sink goes on with a call that has timed out. So eight full bulks would occupy a slow sink for many timeouts, before
-//! the consumer's overload limit could act.
-//! The size doubles per round of calls. After a quick call, it grows at once to what a sink with one worker would
-//! finish in half of the timeout.
+//! **At the start,** if calls have a timeout. A sink goes on with a call that has timed out. So eight full bulks would
+//! occupy a slow sink for many timeouts, before the consumer's overload limit could act. The size doubles per round of
+//! calls. After a quick call, it grows at once to what a sink with one worker would finish in half of the timeout.
 //!
 //! **After refusals.** A quota of records may be smaller than a bulk. So if a tenant is postponed again without a success
-//! in between, its calls are halved. Each success doubles them.
+//! in between, its calls are halved. A success allows calls of twice its size.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -30,6 +29,8 @@ pub(super) struct Ramp {
 struct Refused {
     /// The end of the last refused call, until a call succeeds.
     at: Option<Instant>,
+    /// The most turns in a refused call since the last success, up to `turns_max`.
+    largest: usize,
     turns_max: usize,
 }
 
@@ -57,20 +58,24 @@ impl Ramp {
             turns as f64 * self.timeout.div_duration_f64(now.saturating_duration_since(since));
         self.turns_max =
             self.turns_max.saturating_add(turns / CALLS).max(per_timeout as usize / (2 * CALLS));
-        if let Some((name, refused)) =
-            self.refused.remove_entry(&tenant.cloned().unwrap_or_default())
-            && refused.turns_max < self.full / 2
-        {
-            self.refused.insert(name, Refused { at: None, turns_max: 2 * refused.turns_max });
+        let name = tenant.cloned().unwrap_or_default();
+        // The few turns that are left of a bulk can pass a quota that refuses all other calls.
+        let Some(refused) = self.refused.get_mut(&name).filter(|it| 2 * turns >= it.largest) else {
+            return;
+        };
+        *refused = Refused { at: None, largest: 0, turns_max: refused.turns_max.max(2 * turns) };
+        if refused.turns_max >= self.full {
+            self.refused.remove(&name);
         }
     }
 
     pub(super) fn refused(&mut self, Call { tenant, turns, since }: Call<'_>, now: Instant) {
-        let first = Refused { at: None, turns_max: self.full };
+        let first = Refused { at: None, largest: 0, turns_max: self.full };
         let refused = self.refused.entry(tenant.cloned().unwrap_or_default()).or_insert(first);
         if refused.at.replace(now).is_some_and(|at| at < since) {
             refused.turns_max = refused.turns_max.min(turns.div_ceil(2));
         }
+        refused.largest = refused.largest.max(turns).min(refused.turns_max);
     }
 }
 

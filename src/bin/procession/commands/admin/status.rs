@@ -188,7 +188,7 @@ fn letters(server: &Server, view: &Value) -> String {
     let line = |records: u64, totals: &Value, whose: &str, selector: &str| {
         if is_redriving(totals) {
             return format!(
-                "{}{whose}; their redrive is in progress\n",
+                "{}{whose}; their redrive is in progress, or waits while they are paused\n",
                 count(records, "dead letter")
             );
         }
