@@ -38,22 +38,26 @@ impl Chains {
     pub(super) fn isolation_room(&self, slot: u32, chains: impl Iterator<Item = u32>) -> usize {
         let Some(live) = self.claims.live(slot) else { return 0 };
         let max = self.isolated_max.min(live.limit.cursors_max());
-        let stuck = || {
-            // If no turn can start, the ready chains wait for the limits of their tenants.
-            let is_busy = self.has_ready();
-            let is_stuck = |live, chain| {
-                self.groups.get(chain).len > 0
-                    && self.activity(live, chain, is_busy) != Activity::Runs
-            };
-            let mut stuck = chains.filter(|chain| is_stuck(live, *chain)).count();
-            for other in self.isolating.iter().filter_map(|slot| self.claims.live(*slot)) {
-                let chains = other.cursors.indexes().filter_map(|index| other.cursors.chain(index));
-                stuck += chains.filter(|chain| is_stuck(other, *chain)).count();
-            }
-            stuck as u64
+        let left = max.saturating_sub(live.cursors.indexes().len()) as u64;
+        let room = |stuck: u64| {
+            let pool = self.claims.pool();
+            left.min(pool.isolation_room(live.record_bytes(), self.usage(), || stuck)) as usize
         };
-        let in_budget = self.claims.pool().isolation_room(live.record_bytes(), self.usage(), stuck);
-        (max.saturating_sub(live.cursors.indexes().len()) as u64).min(in_budget) as usize
+        // Counting the stuck groups walks every isolated group, so do it only if their number matters.
+        if room(0) == room(u64::MAX) {
+            return room(0);
+        }
+        // If no turn can start, the ready chains wait for the limits of their tenants.
+        let is_busy = self.has_ready();
+        let is_stuck = |live, chain| {
+            self.groups.get(chain).len > 0 && self.activity(live, chain, is_busy) != Activity::Runs
+        };
+        let mut stuck = chains.filter(|chain| is_stuck(live, *chain)).count();
+        for other in self.isolating.iter().filter_map(|slot| self.claims.live(*slot)) {
+            let chains = other.cursors.indexes().filter_map(|index| other.cursors.chain(index));
+            stuck += chains.filter(|chain| is_stuck(other, *chain)).count();
+        }
+        room(stuck as u64)
     }
 
     /// The same for stuck groups, without a size limit of the progress.
