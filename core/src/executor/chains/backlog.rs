@@ -182,6 +182,7 @@ impl Chains {
     ) -> Option<(Offset, Offset)> {
         let live = self.claims.live_mut(self.claims.find_live(claim)?)?;
         let to = to.min(live.window.fetch_position());
+        live.dropped_attempts.retain(|offset, _| *offset >= earliest);
         Some((live.cursors.skip(earliest, to)?, to))
     }
 

@@ -302,6 +302,8 @@ impl Chains {
         live.limit = live.limit.with_cursors(live.cursors.indexes().len());
         if live.cursors.is_empty() {
             self.isolating.remove(&slot);
+            // No cursor is left to read these records: they were skipped, or removed by compaction.
+            live.dropped_attempts.clear();
         }
         if is_tenant {
             let partition = live.claim.partition;

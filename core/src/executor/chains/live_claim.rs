@@ -31,7 +31,7 @@ pub(super) struct LiveClaim {
     /// Indexed by the window's slots.
     pub(super) entries: Entries,
     pub(super) cursors: Cursors,
-    /// Of the failed records that an isolated tenant has left in the log, until they are read again.
+    /// The attempts of failed records that an isolated tenant has left in the log, until they are read again or gone.
     pub(super) dropped_attempts: HashMap<Offset, u32>,
     pub(super) monitor: LagMonitor,
     pub(super) search: WindowSearch,
