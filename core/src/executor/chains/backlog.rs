@@ -135,8 +135,8 @@ impl Chains {
             live.entries.get_mut(entry).set_attempts(attempts);
         }
         if evicts {
-            live.held.bytes -= live.entries.evict(entry);
-            live.cursors.evicted(index, bytes);
+            let freed = live.entries.evict(entry);
+            live.count_evicted(Some(index), freed);
             if live.cursors.is_tenant(index) {
                 live.entries.get_mut(entry).set_queued();
             }

@@ -265,10 +265,7 @@ impl Chains {
                 }
             }
         }
-        if it.is_isolated() {
-            live.cursors.evicted(it.cursor_index(), freed);
-        }
-        live.held.bytes -= freed;
+        live.count_evicted(it.is_isolated().then(|| it.cursor_index()), freed);
         self.held.bytes -= freed;
         self.count_reloaded(slot);
         freed

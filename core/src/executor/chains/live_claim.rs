@@ -187,6 +187,14 @@ impl LiveClaim {
         self.entries.ring(chain.tail, chain.len).map(|entry| self.entries.bytes(entry)).sum()
     }
 
+    /// Subtracts evicted payloads from what the claim holds, and from their cursor if their group is isolated.
+    pub(super) fn count_evicted(&mut self, cursor: Option<u32>, bytes: u64) {
+        self.held.bytes -= bytes;
+        if let Some(index) = cursor {
+            self.cursors.evicted(index, bytes);
+        }
+    }
+
     pub(super) const fn allowance(&self) -> Budget {
         self.allowance
     }
