@@ -68,6 +68,8 @@ pub use consumer::{LiveSeek, LiveSkip, NotMoved, PartitionMove, SeekReport};
 pub use controls::Control;
 #[doc(hidden)]
 pub use controls::ControlStore;
+#[doc(hidden)]
+pub use dead_letter::LETTERS_SUBSCRIPTION;
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{

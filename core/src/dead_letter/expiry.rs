@@ -14,8 +14,9 @@ use crate::sorted_map::SortedMap;
 use crate::store::{Key, OffsetStore};
 use crate::types::{Epoch, Offset, Record, Stored};
 
-/// The subscription, in a dead-letter log's own store, whose progress holds back its retention. The backends know it.
-pub(crate) const LETTERS_SUBSCRIPTION: &str = "procession-letters";
+/// The subscription, in a dead-letter log's own store, whose progress holds back its retention.
+/// Consumers move it past the finished letters.
+pub const LETTERS_SUBSCRIPTION: &str = "procession-letters";
 
 const RELEASE_HEADER: &str = "procession-expire";
 

@@ -44,13 +44,14 @@ mod survey;
 mod tenants;
 
 pub use admin::{GroupLetters, Letters, Placed};
+pub use expiry::LETTERS_SUBSCRIPTION;
 pub use letter::{LETTER_HEADER, Letter};
 pub use selector::Whose;
 
 pub(crate) use control::ControlRecord;
 #[cfg(test)]
 pub(crate) use control::Target as CommandTarget;
-pub(crate) use expiry::{LETTERS_SUBSCRIPTION, Needed, retention_store};
+pub(crate) use expiry::{Needed, retention_store};
 pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, finished_records};
 pub(crate) use letter::Cause;
 pub(crate) use load::{

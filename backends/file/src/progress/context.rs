@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use procession_core::{
-    Error, ErrorKind, Key, LocalMembership, LogUuid, Offset, Partition, Progress, Timestamp,
+    Error, ErrorKind, Key, LETTERS_SUBSCRIPTION, LocalMembership, LogUuid, Offset, Partition,
+    Progress, Timestamp,
 };
 
 use super::file::Contents;
@@ -151,8 +152,8 @@ impl RetentionContext {
         let mut subscriptions = self.subscriptions(contents, staged, partitions);
         // The entry stays if the subscription is removed or expires.
         let mut keys = contents.entries.keys().chain(staged.entries.keys());
-        let has_letters = keys
-            .any(|key| key.log == self.log && &*key.subscription == policy::LETTERS_SUBSCRIPTION);
+        let has_letters =
+            keys.any(|key| key.log == self.log && &*key.subscription == LETTERS_SUBSCRIPTION);
         if has_letters || self.maintenance.keeps_letters() {
             policy::pin_letters(&mut subscriptions, partitions, now);
         }

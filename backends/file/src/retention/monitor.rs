@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::policy::{Decision, LETTERS_SUBSCRIPTION};
+use procession_core::LETTERS_SUBSCRIPTION;
+
+use super::policy::Decision;
 use super::report::Pin;
 
 /// How long the log must be open, and the subscription without a commit, so that a restart causes no warning.

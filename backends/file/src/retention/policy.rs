@@ -20,14 +20,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{CleanupPolicy, Offset, Partition, Progress};
+use procession_core::{CleanupPolicy, LETTERS_SUBSCRIPTION, Offset, Partition, Progress};
 
 use crate::retention::report::Pin;
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
-
-/// The subscription that consumers move past the finished letters of a dead-letter or park log.
-pub(crate) const LETTERS_SUBSCRIPTION: &str = "procession-letters";
 
 /// The retention options of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

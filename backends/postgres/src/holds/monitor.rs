@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use procession_core::LETTERS_SUBSCRIPTION;
 use procession_sql::backend::sleep;
 
 use super::{Holds, query};
@@ -15,9 +16,6 @@ use crate::per_pool::PerPool;
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const REPEAT_AFTER: Duration = Duration::from_secs(3600);
-
-/// The subscription that consumers move past the finished letters of a dead-letter or park log.
-const LETTERS_SUBSCRIPTION: &str = "procession-letters";
 
 /// A snapshot holds back all logs of a database, so only one log of a pool warns of it.
 static SNAPSHOTS: PerPool<Mutex<Warned>> = PerPool::new();

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use procession::Error;
+use procession_core::LETTERS_SUBSCRIPTION;
 use serde::Serialize;
 
 use crate::location::{Location, Readable};
 use crate::output::names::shell_word;
-
-/// In a park or dead-letter log, its progress keeps the unfinished letters from retention.
-pub(super) const LETTERS_SUBSCRIPTION: &str = "procession-letters";
 
 #[derive(Debug, Default)]
 pub(super) struct Holds {

@@ -1,6 +1,7 @@
 //! `procession remove-subscription`: deletes the progress of a subscription.
 
 use procession::{AnyLog, ErrorKind};
+use procession_core::LETTERS_SUBSCRIPTION;
 use serde::Serialize;
 
 use super::subscriptions::Subscriptions;
@@ -42,7 +43,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     if matches!(log.location, Location::Kafka { .. }) {
         return Err(ON_KAFKA.into());
     }
-    if subscription == super::holds::LETTERS_SUBSCRIPTION {
+    if subscription == LETTERS_SUBSCRIPTION {
         return Err(
             "this subscription keeps the unfinished letters of the log; redrive those instead"
                 .into(),
