@@ -29,7 +29,7 @@ pub(crate) use overview::{ClaimOverview, Overview};
 pub(crate) use rate::Rate;
 pub(crate) use rate::{Portion, RateLimiter, Spacing};
 pub use tenant::{TenantCounts, TenantLimits, TenantState, TenantStatus};
-pub(crate) use tenant::{TenantFailure, TenantOptions};
+pub(crate) use tenant::{TenantFailure, TenantOptions, tenant_reserve};
 pub(crate) use timeline::Timeline;
 pub(crate) use turn::Singly;
 pub use turn::{Scope, Turn, TurnId};

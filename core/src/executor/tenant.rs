@@ -234,3 +234,8 @@ pub(crate) struct TenantFailure {
     pub(crate) was_open: bool,
     pub(crate) is_open: bool,
 }
+
+/// The workers that busy tenants leave to the others.
+pub(crate) const fn tenant_reserve(concurrency: usize) -> usize {
+    concurrency.div_ceil(16)
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::report::GroupCondition;
-use crate::executor::{ExtendedExecutor, GroupState, Stall};
+use crate::executor::{ExtendedExecutor, GroupState, Stall, tenant_reserve};
 use crate::runtime::later;
 use crate::types::PartitionId;
 
@@ -45,8 +45,8 @@ impl State {
     /// Says so if turns that have run for `time` take every place.
     pub(super) fn describe_hang(&self, time: Duration, now: Instant) -> Option<String> {
         let (running, turns_max) = (self.running.len(), self.turns_max());
-        // A tenant leaves a sixteenth of the concurrency to the others.
-        let reserve = if self.config.options.tenant.is_some() { turns_max.div_ceil(16) } else { 0 };
+        let reserve =
+            if self.config.options.tenant.is_some() { tenant_reserve(turns_max) } else { 0 };
         (running >= (turns_max - reserve).max(1) && later(self.running.last_start()?, time) <= now).then(|| format!(
             "the concurrency is used up by turns that have run for over {time:?} ({running}); if they hang, set a timeout"
         ))

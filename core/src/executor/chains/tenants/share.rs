@@ -1,7 +1,7 @@
 //! Accounts for the worker time and the rate that one tenant uses.
 
 use crate::executor::chains::timers::Nanos;
-use crate::executor::{Portion, RateLimiter, Spacing, TenantLimits};
+use crate::executor::{Portion, RateLimiter, Spacing, TenantLimits, tenant_reserve};
 
 /// Worker time divided by weight. The tenant with the least runs next.
 pub(super) type Usage = u128;
@@ -69,13 +69,15 @@ impl Share {
 
     /// Its limit on concurrent turns, in a consumer with this one.
     pub(super) fn turns_max(&self, concurrency: usize) -> usize {
-        self.limits.concurrency.unwrap_or_else(|| (concurrency - reserve(concurrency)).max(1))
+        self.limits
+            .concurrency
+            .unwrap_or_else(|| (concurrency - tenant_reserve(concurrency)).max(1))
     }
 
     /// Whether it may take one of the `free` workers. Whatever its own limit, it gets at most half of what is left
     /// of the reserve, so that several tenants whose turns hang still leave some.
     pub(super) const fn may_take(&self, free: usize, concurrency: usize) -> bool {
-        free > reserve(concurrency) || self.running < free
+        free > tenant_reserve(concurrency) || self.running < free
     }
 
     /// When the rate allows the next turn.
@@ -138,11 +140,6 @@ fn is_shared(limits: TenantLimits) -> bool {
 fn spacing(limits: TenantLimits, portion: Portion) -> Spacing {
     let whole = limits.turns_per_second.map(|rate| rate.spacing(limits.burst)).unwrap_or_default();
     if is_shared(limits) { whole.divided(portion) } else { whole }
-}
-
-/// The workers that busy tenants leave to the others.
-const fn reserve(concurrency: usize) -> usize {
-    concurrency.div_ceil(16)
 }
 
 /// An exponential moving average.
