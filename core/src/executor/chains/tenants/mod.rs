@@ -290,10 +290,10 @@ impl Tenants {
             claims.live(it.slot).is_some_and(|live| live.head(it).is_retry())
         };
         let has_queued_retries =
-            ready.ordinary_ends().is_some_and(|ends| ends.into_iter().all(is_retry));
+            || ready.ordinary_ends().is_some_and(|ends| ends.into_iter().all(is_retry));
         if circuit.is_open() && self.failed.contains(&chain) {
             self.with_ready(chain, |it| it.push_failed(groups, chain));
-        } else if !circuit.is_open() && has_queued_retries && !is_retry(chain) {
+        } else if !circuit.is_open() && has_queued_retries() && !is_retry(chain) {
             // Retries can use up a tenant's limits. Each record of a healthy group would then wait for all of them.
             self.with_ready(chain, |it| it.push_ahead(groups, chain));
         } else {
