@@ -39,9 +39,15 @@ impl NoSuccess {
     #[inline]
     pub(super) fn succeeded(&mut self, tenant: Option<&GroupKey>) {
         self.failures = None;
-        if !self.waits.is_empty() {
+        if self.has_waits() {
             self.waits.remove(&tenant.cloned().unwrap_or_default());
         }
+    }
+
+    /// Whether a tenant, or the consumer, has had to wait since its last success.
+    #[inline]
+    pub(super) fn has_waits(&self) -> bool {
+        !self.waits.is_empty()
     }
 
     pub(super) fn first_attempt_failed(&mut self, now: Instant) {

@@ -72,7 +72,9 @@ impl State {
             }
         }
         let Some(mut turn) = self.running.ended(ended.id) else { return };
-        let tenant = self.executor.extended().and_then(|it| it.tenant_of_turn(ended.id));
+        let needs_tenant = self.dependency.has_breaker() || self.no_success.has_waits();
+        let executor = self.executor.extended().filter(|_| needs_tenant);
+        let tenant = executor.and_then(|it| it.tenant_of_turn(ended.id));
         if ended.verdict.terminal > 0 {
             self.no_success.succeeded(tenant);
         }
