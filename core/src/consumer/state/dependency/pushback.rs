@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::limit::{Pushback, SHORT_PARTS};
 use super::{Call, Dependency, RECENT};
+use crate::consumer::report::Warning;
 use crate::runtime::later;
 use crate::types::{GroupCursor, GroupKey};
 
@@ -45,12 +46,12 @@ impl Dependency {
         (!admits(None) || !admits(record.tenant.as_ref())).then_some(delay)
     }
 
-    /// Returns the limit, if the timeout has lowered one that was at the concurrency.
+    /// Lowers a limit if the timeout shows an overload. Returns a warning unless a limit was lowered already.
     pub(in crate::consumer::state) fn timed_out(
         &mut self,
         call: &Call<'_>,
         now: Instant,
-    ) -> Option<usize> {
+    ) -> Option<Warning> {
         let Call { tenant, since, .. } = *call;
         let timeout = now.saturating_duration_since(since);
         self.timed_out_took = timeout;
@@ -69,7 +70,8 @@ impl Dependency {
                 caller.limit.lower(turns, Pushback::Timeout(timeout), now);
             }
         }
-        self.places(None).or_else(|| self.places(tenant)).filter(|_| is_new)
+        let turns = self.places(None).or_else(|| self.places(tenant))?;
+        is_new.then_some(Warning::Overloaded { turns })
     }
 
     /// The handler has postponed the turn's tenant, or the consumer.

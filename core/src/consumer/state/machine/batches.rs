@@ -80,8 +80,7 @@ impl State {
     pub(crate) fn note_timeout(&mut self, id: TurnId, now: Instant, effects: &mut Effects) {
         let tenant = self.tenant_of_turn(id);
         if let Some(turn) = self.running.get_mut(id).filter(|_| self.dependency.has_breaker()) {
-            let lowered = self.dependency.timed_out(&turn.call(tenant.as_ref()), now);
-            effects.warnings.extend(lowered.map(|turns| Warning::Overloaded { turns }));
+            effects.warnings.extend(self.dependency.timed_out(&turn.call(tenant.as_ref()), now));
         }
     }
 

@@ -60,8 +60,7 @@ impl State {
             *call.stamp = self.dependency.started(None, tenant, running.id.is_redrive(), now);
         }
         if failure.is_timeout() {
-            let lowered = self.dependency.timed_out(&call, now);
-            effects.warnings.extend(lowered.map(|turns| Warning::Overloaded { turns }));
+            effects.warnings.extend(self.dependency.timed_out(&call, now));
         }
         // A requested delay says when this record can run, which tells nothing about the others.
         let is_counted = failure.delay().is_none() || failure.is_unavailable();
