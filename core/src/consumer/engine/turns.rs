@@ -97,11 +97,12 @@ impl Engine {
             span::record_failure(span, failure.1, &error);
         }
         let is_outage = failure.0.is_unavailable() && self.options().circuit_breaker.is_some();
-        if running.is_any_suspect(&failure.0) && !is_outage {
+        let is_any_suspect = running.is_any_suspect(&failure.0);
+        if is_any_suspect && !is_outage {
             self.locked(|state| state.shorten_turns(running, &failure.0));
         }
         match self.blame(running, &failure, &error, now) {
-            Blame::Record if running.is_any_suspect(&failure.0) => {
+            Blame::Record if is_any_suspect => {
                 let back_off = failure.0.delay().or_else(|| self.options().retry.delay(1, random));
                 let delay =
                     back_off.filter(|_| failure.1 != TurnEnd::Permanent).unwrap_or_default();
