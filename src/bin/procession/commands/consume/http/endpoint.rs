@@ -248,14 +248,10 @@ impl Endpoint {
                 batch::MEDIA_TYPE
             )));
         }
-        let statuses = answer.status.is_success().then(|| batch::answers(answer)).transpose().map_err(|problem| {
-            let cause = format!(
-                r#"{}; that body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
-                self.describe(answer)
-            );
-            let is_misconfigured = answer.status == StatusCode::NO_CONTENT || !self.has_accepted.load(Relaxed);
-            if is_misconfigured { self.unavailable(cause) } else { Failure::transient(cause) }
-        })?;
+        if answer.status.is_success() {
+            let statuses = batch::answers(answer).map_err(|it| self.lacks_statuses(answer, it))?;
+            return self.judge(answer, first, started).map(|()| statuses);
+        }
         if !self.has_accepted.load(Relaxed) && Meaning::of(answer, false) == Meaning::Permanent {
             let cause = format!(
                 "{}; no batch has succeeded yet: if the endpoint takes only single events, remove --http-batch",
@@ -269,7 +265,18 @@ impl Endpoint {
                 Failure::permanent(cause)
             });
         }
-        self.judge(answer, first, started).map(|()| statuses.unwrap_or_default())
+        self.judge(answer, first, started).map(|()| batch::Answers::new())
+    }
+
+    /// The failure of a batch whose response is a success, but has no valid `statuses`.
+    fn lacks_statuses(&self, answer: &Answer, problem: &str) -> Failure {
+        let cause = format!(
+            r#"{}; that body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
+            self.describe(answer)
+        );
+        let is_misconfigured =
+            answer.status == StatusCode::NO_CONTENT || !self.has_accepted.load(Relaxed);
+        if is_misconfigured { self.unavailable(cause) } else { Failure::transient(cause) }
     }
 
     fn judge(&self, answer: &Answer, turn: &Turn, started: Instant) -> Result<(), Failure> {
