@@ -8,7 +8,7 @@ use procession::{ErrorKind, GroupLetters, Letters, SeekTo};
 use super::args::LetterLog;
 use crate::commands::subscriptions::Subscriptions;
 use crate::error::CliError;
-use crate::location::{LogArgs, beside};
+use crate::location::{Location, LogArgs, beside};
 use crate::output::note;
 use crate::output::phrases::records;
 
@@ -29,7 +29,7 @@ pub(super) async fn redrivable(
         let Some(source) = open_source(at, &groups[0]).await else { continue };
         let (found, log) = (source.log(), groups[0].origin.log);
         if found.info().uuid == log || found.former_uuid() == Some(log) {
-            check(letters, groups, &source).await?;
+            check(letters, groups, &source, &at.location).await?;
         } else {
             recreated.push(log);
         }
@@ -64,12 +64,15 @@ async fn check(
     letters: &Letters,
     groups: &[GroupLetters],
     source: &Subscriptions,
+    location: &Location,
 ) -> Result<(), CliError> {
     let (log, offsets) = (source.log(), source.offsets(&groups[0].origin.subscription));
     let check = || letters.check_redrive(groups, &*log, |partition| offsets.progress(partition));
     let mut result = check().await;
     if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Mismatch) {
-        thread::sleep(READER_LAG_MAX);
+        if matches!(location, Location::File(_)) {
+            thread::sleep(READER_LAG_MAX);
+        }
         // A seek is unsupported if the subscription has left this progress behind for a custom store.
         result = match offsets.seek(SeekTo::Earliest).dry_run().await {
             Err(error) if error.kind() == ErrorKind::Unsupported => {
