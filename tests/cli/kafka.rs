@@ -47,6 +47,7 @@ fn a_topic_is_filled_printed_consumed_and_redriven() {
     let [log, park] =
         ["cli", "cli-parked"].map(|name| format!("kafka://{brokers}/{}", topic(name)));
     folder.run(&format!("cat {log}-absent")).fails(&["does not exist"]);
+    folder.run(&format!("init {log}-absent --subscription a")).fails(&["does not create source"]);
     assert_eq!(folder.run(&format!("cat {log}")).ok(), "");
     folder.write("client.properties", "# comment\nacks = 0\n");
     let send = format!("send {log} --key k --properties client.properties");

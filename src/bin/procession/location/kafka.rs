@@ -32,7 +32,7 @@ pub(super) async fn connect(
     options(brokers, topic, client)?.await.map_err(|e| match e.kind() {
         ErrorKind::NotFound => format!(
             "topic {topic:?} does not exist at {brokers}; correct the name, or create it with \
-             `kafka-topics.sh --create`; `procession init` creates the park topic of a subscription"
+             `kafka-topics.sh --create`; to create a park topic, run `procession init` on its source topic"
         )
         .into(),
         _ => e.into(),

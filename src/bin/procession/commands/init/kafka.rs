@@ -8,7 +8,7 @@ use procession::{ErrorKind, KafkaLog, Log};
 use super::Args;
 use super::report::{Report, Role, name_is_taken};
 use crate::error::CliError;
-use crate::location::{Readable, beside, kafka_options, split_topics};
+use crate::location::{Location, beside, kafka_options, split_topics};
 use crate::output::names::shell_word;
 use crate::output::note;
 
@@ -32,8 +32,8 @@ pub(super) async fn set_up(
         if roles.iter().any(|it| beside(&at, &args.name_of(*it)) == at) {
             return Err(name_is_taken(&at));
         }
-        if let Readable::Kafka(log) = Readable::open(&at, &args.log.client).await? {
-            sources.add(&log)?;
+        if let Location::Kafka { topic, .. } = &at {
+            sources.add(&open_source(args, brokers, topic).await?)?;
         }
     }
     for role in roles {
@@ -42,6 +42,17 @@ pub(super) async fn set_up(
             .await?;
     }
     Ok(())
+}
+
+async fn open_source(args: &Args, brokers: &str, topic: &str) -> Result<KafkaLog, CliError> {
+    kafka_options(brokers, topic, &args.log.client)?.await.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => format!(
+            "source topic {topic:?} does not exist at {brokers}, and `init` does not create source topics; correct \
+             the name, or create it with `kafka-topics.sh --create` and run `init` again"
+        )
+        .into(),
+        _ => error.into(),
+    })
 }
 
 /// The highest values among the source topics. A parked record must be as safe as it was there.
