@@ -44,28 +44,56 @@ impl fmt::Display for Class {
 
 /// A handler error with a [`Class`] and an optional retry delay.
 ///
-/// Any other error that a handler returns is [`Class::Transient`], unless
-/// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. The consumer looks for a
-/// `Failure` in the returned error and its chain of sources.
+/// A handler needs it only for errors that should not get the usual retries. Any other error is
+/// [`Class::Transient`], unless [`classify`](crate::ConsumerBuilder::classify) decides otherwise. So the usual handler
+/// returns a [`BoxError`], uses `?`, and marks the errors that a retry cannot fix:
 ///
-/// To mix it with other errors, return `Result<(), BoxError>` and use
-/// `Err(Failure::permanent("no such account").into())`.
+/// ```
+/// use procession_core::{BoxError, Failure, Turn};
+/// # async fn insert(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
+///
+/// async fn handler(turn: Turn) -> Result<(), BoxError> {
+///     if turn.payload().is_empty() {
+///         return Err(Failure::permanent("the order is empty").into());
+///     }
+///     insert(turn.payload()).await?; // retried with backoff
+///     Ok(())
+/// }
+/// ```
+///
+/// The consumer looks for a `Failure` in the returned error and its chain of sources.
+///
+/// # "`?` couldn't convert the error to `Failure`"
+/// Errors such as `sqlx::Error` do not convert into a `Failure`. Return a `BoxError` as above, or choose each error's
+/// class with `map_err`:
+///
+/// ```
+/// use procession_core::Failure;
+/// # use procession_core::Class;
+/// # async fn insert(_: u64) -> Result<(), std::fmt::Error> { Err(std::fmt::Error) }
+///
+/// async fn book(payload: &str) -> Result<(), Failure> {
+///     let amount: u64 = payload.parse().map_err(Failure::corrupt)?;
+///     insert(amount).await.map_err(Failure::transient)?; // a sqlx query, for example
+///     Ok(())
+/// }
+/// # assert_eq!(futures::executor::block_on(book("x")).unwrap_err().class(), Class::Corrupt);
+/// # assert_eq!(futures::executor::block_on(book("1")).unwrap_err().class(), Class::Transient);
+/// ```
 ///
 /// A handler may also return `anyhow::Result`: `Err(Failure::permanent(..))?` keeps its class, with or
 /// without added context. With the `anyhow` feature, a handler that returns `Result<(), Failure>`
 /// can use `?` on an `anyhow::Error`.
 ///
-/// ```
-/// use procession_core::{Class, Failure};
-/// use std::time::Duration;
+/// # Ways to wait
+/// Usually, just return the error: its key backs off, and the other keys continue. If you know more:
 ///
-/// async fn handler(payload: &str) -> Result<(), Failure> {
-///     let _amount: u64 = payload.parse().map_err(Failure::corrupt)?;
-///     Err(Failure::transient("the bank is closed").retry_after(Duration::from_secs(60)))
-/// }
-/// # assert_eq!(futures::executor::block_on(handler("x")).unwrap_err().class(), Class::Corrupt);
-/// # assert_eq!(futures::executor::block_on(handler("1")).unwrap_err().class(), Class::Transient);
-/// ```
+/// | Use | When | What waits | Spends an attempt |
+/// |---|---|---|---|
+/// | [`retry_after`](Self::retry_after) | The record has failed, and you know when to retry it | Its key | Yes |
+/// | [`postpone`](Self::postpone) | The record is fine, but cannot run yet | Its key | No |
+/// | [`postpone_tenant`](Self::postpone_tenant) | The service asks for fewer calls, as with HTTP 429 | Its tenant, or without tenants the consumer | No |
+/// | [`unavailable`](Self::unavailable) | The service is down, and you have set a [circuit breaker](crate::CircuitBreaker) | Its tenant or the consumer, until a probe succeeds | No |
 pub struct Failure {
     class: Class,
     error: BoxError,
@@ -102,6 +130,7 @@ enum Postponed {
 
 impl Failure {
     /// A failure that is retried; see [`Class::Transient`].
+    #[doc(alias = "retryable")]
     pub fn transient(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Transient, error.into())
     }
@@ -122,6 +151,7 @@ impl Failure {
     /// Use it when the record is fine but cannot run yet. The delay is not stored, so the record
     /// runs at once after a restart or a handoff.
     #[must_use]
+    #[doc(alias = "snooze")]
     pub fn postpone(delay: Duration) -> Self {
         Self {
             postponed: Some(Postponed::Record),
@@ -138,6 +168,7 @@ impl Failure {
     /// Only the turns that have already started still run. The wait is at most an hour, and a shorter one does not end
     /// a longer one. It is not stored and belongs to this member: each of the others waits after its own first call.
     #[must_use]
+    #[doc(alias = "rate_limited")]
     pub fn postpone_tenant(delay: Duration) -> Self {
         Self { postponed: Some(Postponed::Tenant), ..Self::postpone(delay) }
     }
@@ -162,6 +193,7 @@ impl Failure {
     }
 
     /// A failure that is not retried; see [`Class::Permanent`].
+    #[doc(alias = "non_retryable")]
     pub fn permanent(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Permanent, error.into())
     }

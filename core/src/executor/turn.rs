@@ -57,6 +57,17 @@ pub struct TurnId {
 
 /// One handler invocation: the next record of a group, or its next few records.
 ///
+/// A *group* is the records of one key, so the key is [`turn.group()`](Self::group). The value is
+/// [`turn.payload()`](Self::payload):
+///
+/// ```
+/// # fn f(turn: procession_core::Turn) {
+/// if let Some(key) = turn.group() {
+///     println!("{key}: {} bytes at offset {}", turn.payload().len(), turn.offset());
+/// }
+/// # }
+/// ```
+///
 /// A turn has one record unless [batching](crate::ChainsOptions::batch) is enabled. Accessors such
 /// as [`record`](Self::record) and [`payload`](Self::payload) refer to the first record, the
 /// *head*; a batch handler uses [`records`](Self::records).
@@ -195,6 +206,7 @@ impl Turn {
     ///
     /// It is empty if no consumer of this process has read that log, as in a worker process.
     #[must_use]
+    #[doc(alias = "topic")]
     pub fn log_name(&self) -> Arc<str> {
         KnownName::of(self.log)
     }
@@ -216,6 +228,7 @@ impl Turn {
     /// the [key extractor](crate::ConsumerBuilder::ordering_key) returned.
     #[must_use]
     #[inline]
+    #[doc(alias = "key")]
     pub fn group(&self) -> Option<&GroupKey> {
         self.record().key()
     }
@@ -282,6 +295,7 @@ impl Turn {
     /// In a batch, read [`records`](Self::records) instead. This call then causes [a warning](crate::Warning::BatchUnread).
     #[must_use]
     #[inline]
+    #[doc(alias = "value")]
     pub fn payload(&self) -> &[u8] {
         self.only_record().payload()
     }

@@ -23,6 +23,8 @@ use crate::{Error, ErrorKind};
 /// One member of a subscription, ready to run. Built by
 /// [`ConsumerBuilder`](crate::ConsumerBuilder).
 ///
+/// Usually, call [`run`](Self::run). The other methods are for handlers that it does not accept:
+///
 /// | Method | Handler | Runs on |
 /// |---|---|---|
 /// | [`run`](Self::run) | Async and `Send` | The caller's future, or worker tasks of a runtime |
@@ -107,6 +109,29 @@ impl Consumer {
     /// A handler error is transient unless it is a [`Failure`](crate::Failure) or
     /// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. A panic is caught and is
     /// transient. Transient failures are retried with backoff, and only their group waits.
+    ///
+    /// # Sharing a pool or a client
+    /// Many turns run at once, so each future needs its own clone. Move the pool into the closure, and clone it
+    /// *before* the `async move` block:
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # #[derive(Clone)]
+    /// # struct PgPool;
+    /// # async fn insert(_: &PgPool, _: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn f(consumer: Consumer, pool: PgPool) -> Result<(), Error> {
+    /// consumer.run(move |turn| {
+    ///     let pool = pool.clone();
+    ///     async move {
+    ///         insert(&pool, turn.payload()).await?;
+    ///         Ok::<_, BoxError>(()) // names the error type for `?`
+    ///     }
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Without the clone, the compiler says "cannot move out of `pool`, a captured variable in an `Fn` closure". Put a
+    /// value that is not `Clone` in an `Arc`, or borrow it with [`run_local`](Self::run_local).
     ///
     /// # Cancel safety
     /// Dropping the future loses no records, but is no clean shutdown. Running turns are cancelled at

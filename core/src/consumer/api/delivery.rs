@@ -20,10 +20,30 @@ use crate::observe::TurnEnd;
 
 /// An unfinished [`Turn`] from a [`Deliveries`](crate::Deliveries) stream.
 ///
-/// No other turn of its group starts while it exists. Pass a handler to [`run`](Self::run), or do the work yourself and
-/// pass its result to [`complete`](Self::complete), from any thread or
-/// task. The result takes effect at once, even if the stream is not being polled: the group can
-/// continue, and so can a handoff that waits for this turn.
+/// Usually, pass your handler to [`run`](Self::run). It applies the turn timeout, catches panics, and finishes the
+/// delivery with the handler's result:
+///
+/// ```
+/// # use procession_core::*;
+/// # async fn archive(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
+/// # async fn f(delivery: Delivery) {
+/// delivery.run(|turn| async move { archive(turn.payload()).await }).await;
+/// # }
+/// ```
+///
+/// # Other ways to finish
+/// | Method | Use it when |
+/// |---|---|
+/// | [`complete`](Self::complete) | The work ran elsewhere, such as on a thread or in an actor, and you have its `Result` |
+/// | [`finish`](Self::finish) | As for `complete`, and you need to know if the result came [too late](Self#errors) |
+/// | [`ack`](Self::ack) | You have no `Result`, and the records are done or can be ignored |
+/// | [`retry`](Self::retry) | You have an error that must be retried, whatever its [`Class`] |
+/// | [`reject`](Self::reject) | You have an error that must not be retried, whatever its class |
+/// | [`ack_first`](Self::ack_first) | The first records of a batch are done, and the next one has failed |
+///
+/// No other turn of its group starts while a delivery exists. You can finish it from any thread or task. The result
+/// takes effect at once, even if the stream is not being polled: the group can continue, and so can a handoff that
+/// waits for this turn.
 ///
 /// **Dropping** a delivery causes redelivery. Its records stay at the head of their group and
 /// return after a backoff (100 ms, doubling). This counts as
@@ -36,7 +56,7 @@ use crate::observe::TurnEnd;
 /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is reported as a warning but not revoked.
 ///
 /// # Errors
-/// [`ack`](Self::ack), [`retry`](Self::retry), [`reject`](Self::reject) and [`finish`](Self::finish) tell you if the
+/// `run` and `complete` cannot fail. The other five methods tell you if the
 /// result came too late. They fail with [`Fenced`](crate::ErrorKind::Fenced) if the partition was lost,
 /// or with [`Closed`](crate::ErrorKind::Closed) if the stream was dropped. The records then run
 /// again, on this member or another. That can happen at any rebalance, so do not end the loop with `?`.

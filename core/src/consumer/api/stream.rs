@@ -32,6 +32,9 @@ use crate::{Error, ErrorKind};
 /// [`until_end`](crate::ConsumerBuilder::until_end), it ends once every delivery is finished and
 /// the progress is committed.
 ///
+/// The usual loop calls [`Delivery::run`] in `try_for_each_concurrent`. A `while let` loop that awaits each handler
+/// runs only one turn at a time.
+///
 /// ```
 /// # use procession_core::*;
 /// # async fn archive(_: Turn) -> Result<(), std::io::Error> { Ok(()) }

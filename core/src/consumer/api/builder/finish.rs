@@ -137,6 +137,8 @@ impl ConsumerBuilder {
     /// Builds the consumer and calls [`Consumer::run`]. To stop it from outside, call
     /// [`build`](Self::build) instead and keep its [`handle`](Consumer::handle).
     ///
+    /// A closure that captures a pool or a client must clone it for each turn; [`Consumer::run`] has an example.
+    ///
     /// # Cancel safety
     /// As [`Consumer::run`].
     ///
