@@ -98,7 +98,7 @@ pub struct Failure {
     class: Class,
     error: BoxError,
     after: Option<Duration>,
-    /// `None` if it names no record of the turn.
+    /// The count from `after_first`. `None` if the handler has not said which record failed.
     done: Option<u32>,
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
@@ -162,8 +162,8 @@ impl Failure {
     /// Like [`postpone`](Self::postpone), but the record's whole [tenant](crate::ConsumerBuilder::tenant) waits, or
     /// without tenants the whole consumer. Use it for an HTTP 429 with `Retry-After`.
     ///
-    /// A retry time limit stands still during the wait, and does not start again. With a
-    /// [circuit breaker](crate::CircuitBreaker), fewer turns run at once after the wait.
+    /// The wait does not count towards a retry time limit, and does not reset it. With a [circuit
+    /// breaker](crate::CircuitBreaker), fewer turns run at once after the wait.
     ///
     /// Only the turns that have already started still run. The wait is at most an hour, and a shorter one does not end
     /// a longer one. It is not stored and belongs to this member: each of the others waits after its own first call.
@@ -220,8 +220,8 @@ impl Failure {
     /// one as the record that failed. The done records are not retried; the rest stay at the head
     /// of their group, in order.
     ///
-    /// Without this call, none is done, and any may be the cause. The group's turns then get shorter, without spending
-    /// attempts, until one record fails alone.
+    /// Without this call, no record of the batch is done, and any may be the cause. The group's turns then get shorter,
+    /// without spending attempts, until one record fails alone.
     ///
     /// The count is capped at the batch size minus one, so that the failed record is never
     /// finished.

@@ -1,4 +1,4 @@
-//! The parts of a message that depend on who reads it: keys, and the means to fix a fault.
+//! The parts of a message that the library and the CLI print differently: keys, tenants and remedies.
 //!
 //! Errors and warnings carry them as values. They become text in many places, such as logs and the admin API, so the
 //! [`Wording`] belongs to the process.
@@ -10,7 +10,8 @@ use crate::ids::GroupKey;
 
 static WORDING: OnceLock<Wording> = OnceLock::new();
 
-/// A means to fix a fault that has one name in Rust and another in the CLI. `Display` prints that name.
+/// A setting or action that fixes a fault, and has one name in Rust and another in the CLI. `Display` prints the name
+/// from the installed [`Wording`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {
@@ -52,7 +53,7 @@ impl fmt::Display for Remedy {
     }
 }
 
-/// How a program whose users write no Rust renders these values.
+/// How a program such as the CLI prints keys, tenants and remedies.
 #[derive(Clone, Copy, Debug)]
 pub struct Wording {
     /// Renders a key, without quotes.
@@ -64,7 +65,7 @@ pub struct Wording {
 }
 
 impl Wording {
-    /// Applies to all later messages of the process. The first call decides.
+    /// Applies this wording to all later messages of the process. Only the first call has an effect.
     pub fn install(self) {
         WORDING.get_or_init(|| self);
     }

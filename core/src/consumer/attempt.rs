@@ -168,7 +168,7 @@ impl Running {
         Ended { id: self.id, verdict, end, exhausted: Some(Box::new(exhausted)) }
     }
 
-    /// Whether any of several records may have caused the failure.
+    /// Whether a batch has failed without naming a record, so that any of its records may be the cause.
     pub(crate) const fn is_any_suspect(&self, failure: &Failure) -> bool {
         !self.rest.is_empty() && !failure.names_record()
     }

@@ -20,14 +20,15 @@ pub(super) struct Head {
 }
 
 impl Heads {
-    /// Takes the letters that wait, in log order.
+    /// Adds an unfinished letter. Call it in log order.
     pub(super) fn add(&mut self, stored: &Stored, letter: Letter) {
         let (at, id) = (stored.offset, (Arc::clone(&letter.origin), letter.stored.key().cloned()));
         let head = self.0.entry(id).or_insert(Head { at, letter, tenant: None, last: at });
         (head.last, head.tenant) = (at, StoredTenant::read(stored));
     }
 
-    /// Whether a discard or a later copy has finished one of its letters, in a group that still has others.
+    /// Whether the heads must be collected again: a discard or a later copy has finished the first or the last letter
+    /// of a group that still has others.
     pub(super) fn is_outdated(&self, indexes: &BTreeMap<Key, PartitionIndex>) -> bool {
         self.0.iter().any(|((origin, group), head)| {
             let index = indexes.get(origin).filter(|it| it.group(group).is_some());

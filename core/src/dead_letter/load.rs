@@ -40,7 +40,7 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Loader {
     log: Arc<dyn Log>,
     surveying: Batcher<(), Arc<Survey>>,
-    /// It lasts only while a claim holds it, because the log may be restored later.
+    /// Weak, so that the survey is dropped when no claim uses it. A later restore of the log would make it wrong.
     survey: Arc<Mutex<Weak<Survey>>>,
     heard: Mutex<Heard>,
     locating: Batcher<Arc<Key>, Partition>,
@@ -65,7 +65,8 @@ impl Loader {
         &*self.log
     }
 
-    /// Finds where the consumer's subscription begins. While the result is held, searches leave out the older records.
+    /// Finds the subscription's first record in each partition. While the caller keeps the result, loads skip the older
+    /// records.
     pub(crate) async fn survey(&self, subscription: &Arc<str>) -> Result<Arc<Survey>, Error> {
         let (log, shared, name) =
             (Arc::clone(&self.log), Arc::clone(&self.survey), Arc::clone(subscription));
@@ -109,7 +110,7 @@ impl Loader {
     /// Loads the index from the records below its claim.
     pub(crate) async fn load(&self, request: &LoadRequest) -> Result<LoadedIndex, Error> {
         let log = Arc::clone(&self.log);
-        // A failover that has lost records of the log is followed by new claims.
+        // A new claim may follow a failover in which the log lost records, so the cached ones cannot be trusted.
         *lock(&self.heard) = Heard::default();
         let known = Known { survey: self.surveyed(), ..Known::default() };
         let found =
@@ -350,7 +351,7 @@ pub(crate) struct LoadedIndex {
 }
 
 /// The partition that stores each key's dead letters. They stay there when the log gains
-/// partitions, so a new key costs a pass over all that the survey leaves.
+/// partitions, so a new key costs a pass from the start that the [`Survey`] has found.
 async fn locate(
     log: Arc<dyn Log>,
     survey: Arc<Survey>,
@@ -393,7 +394,7 @@ async fn list_replaced(log: Arc<dyn Log>, survey: &Survey) -> Result<Arc<[GroupL
     Ok(all.into_iter().filter(GroupLetters::is_source_replaced).collect())
 }
 
-/// What a load need not read.
+/// What earlier reads have found, so that a load can skip parts of the log.
 #[derive(Default)]
 struct Known {
     survey: Arc<Survey>,
@@ -539,7 +540,8 @@ impl<'a> Indexes<'a> {
         Ok(())
     }
 
-    /// Visits the records of this pass in order, and the others that it has to read to find them.
+    /// Calls `seen` in order for the records in `spans`, from the listener's cache where possible. It gets every record
+    /// of the kind `pass`, and may get others.
     async fn visit(
         &mut self,
         log: &dyn Log,

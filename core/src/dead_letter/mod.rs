@@ -12,9 +12,9 @@
 //! - `reconcile`: detects progress resets and deleted letters.
 //! - `renames`: follows a source log that gets another identity.
 //! - `replaced`: recognises the letters of a source log that was recreated or mirrored.
-//! - `survey`, `heard`: what a load need not read.
+//! - `survey`, `heard`: results of earlier reads, which let a load skip parts of the log.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
-//! - `passed`: held groups that another client has passed.
+//! - `passed`: held groups beyond whose records another client has committed.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
 //! - `admin`, `heads`, `redrivable`, `selector`: [`Letters`] and [`Whose`].

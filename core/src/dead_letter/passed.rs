@@ -1,6 +1,8 @@
-//! Remembers the held groups that another client has passed, so that no redrive runs them after newer records. No I/O.
+//! Remembers the held groups that were *passed*: another client has committed an offset beyond their letters. A redrive
+//! could then run those letters after newer records, so it is refused. No I/O.
 //!
-//! Only the first claim can tell from the progress. It leaves a mark after their letters, which is kept as long as they.
+//! Only the first claim afterwards can see this in the progress. So that claim appends a mark to the dead-letter log.
+//! The mark follows the letters, so retention keeps it at least as long.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +31,7 @@ struct Mark {
 }
 
 impl Passes {
-    /// Takes a control record.
+    /// Remembers the control record if it is a mark.
     pub(super) fn note(&mut self, origin: &Key, stored: &Stored) {
         if let Some(next) = text_of(stored, PASSED_HEADER).and_then(offset_of) {
             self.0.insert(origin.clone(), Mark { at: stored.offset, next });

@@ -77,8 +77,8 @@ impl Letters {
         if hints.is_empty() { Ok(()) } else { Err(self.refused_redrive(hints.join("\n"))) }
     }
 
-    /// Fails if a consumer has found that another client passed one of these groups. Call it before several redrives,
-    /// so that none is written.
+    /// Fails if a consumer has found that another client committed past one of these groups. Call it before a series of
+    /// redrives, so that a refusal comes before the first write.
     #[doc(hidden)]
     pub fn check_order<'a>(
         &self,

@@ -1,4 +1,5 @@
-//! Finds where a subscription begins in a dead-letter log, so that its first claims pass the history of others once.
+//! Finds a subscription's first record in a shared dead-letter log. The older records of other subscriptions are then
+//! read once, and not once per claim.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::types::{Offset, Partition, Stored};
 
-/// For each partition, an offset below which it has no record of one subscription. The default rules out nothing.
+/// For each partition, an offset below which the subscription has no record. The default is offset 0.
 #[derive(Default)]
 pub(crate) struct Survey(SortedMap<Partition, Offset>);
 
@@ -34,7 +35,8 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Where to begin a search that stops at `end`. A partition that is shorter than it was has been truncated.
+    /// Where to begin a search that stops at `end`. If `end` is below the surveyed offset, the log was truncated, and
+    /// the search begins at 0.
     pub(super) fn start(&self, partition: Partition, end: Offset) -> Offset {
         self.0.get(&partition).copied().filter(|start| *start <= end).unwrap_or_default()
     }

@@ -55,7 +55,8 @@ struct Open {
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
-    /// Too few of its groups have failed. It is open only while many tenants fail, or to measure `give_up_after`.
+    /// Too few groups have failed to show an outage. The breaker is open only because many tenants fail, or to measure
+    /// `give_up_after`.
     is_weak: bool,
     given_up: Option<GivenUp>,
 }
@@ -188,7 +189,8 @@ impl Circuit {
         }
     }
 
-    /// Opens or closes the breaker. After an outage, it stays open while a group waits that `has_untried` records.
+    /// Counts a failure, which may open or close the breaker. A breaker that an outage has opened stays open while
+    /// `has_untried`, which means that some waiting group has not been tried yet.
     pub(crate) fn failed(
         &mut self,
         failure: CircuitFailure<'_>,
@@ -216,7 +218,8 @@ impl Circuit {
         truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
     }
 
-    /// Returns true if the success has closed the breaker. `enough` successes do, and none if that is `None`.
+    /// Returns true if the success has closed the breaker. That takes `enough` successes, or successes that span
+    /// [`RECOVERY`]. With `None`, the breaker stays open.
     #[inline]
     pub(crate) fn succeeded(&mut self, enough: Option<usize>, now: Nanos) -> bool {
         self.failing_since = None;
@@ -261,8 +264,8 @@ impl Open {
     }
 }
 
-/// Up to a quarter of `time`, and different for each tenant. Otherwise tenants that have overloaded a shared service
-/// together would always call it together.
+/// A jitter of up to a quarter of `time`, derived from the tenant's number. Without it, tenants that have overloaded a
+/// shared service together would always call it together.
 pub(crate) const fn stagger(time: Nanos, mut tenant: u32) -> Nanos {
     sample_below(time / 4, &mut tenant)
 }

@@ -80,7 +80,7 @@ pub struct Turn {
     lease: Option<NonZeroU64>,
     /// Set if the consumer has outputs.
     emitter: Option<Arc<Emitter>>,
-    /// In a batch, `payload` and `decode` set this flag for the consumer.
+    /// In a batch, `payload` and `decode` set this flag, and the consumer then reports `BatchUnread`.
     reads_only_head: Option<Arc<AtomicBool>>,
     records: OneOrMany<Stored>,
 }
@@ -133,7 +133,7 @@ impl Turn {
         self.reads_only_head = Some(flag);
     }
 
-    /// The head record, for a handler that seems to expect no other.
+    /// The head record, for accessors that ignore the rest of a batch. Sets `reads_only_head`.
     #[inline]
     pub(crate) fn only_record(&self) -> &Stored {
         if let Some(flag) = &self.reads_only_head {

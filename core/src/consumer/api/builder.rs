@@ -812,7 +812,7 @@ impl ConsumerBuilder {
     /// Reports this member's events to an [`Observer`](crate::Observer), so that their order can be
     /// checked. Use one observer per member.
     ///
-    /// The recorder of `procession-ordercheck` writes a history for its checker. Its method `member` has an example.
+    /// To record a history for `ordercheck`, see the example of `Recorder::member` in `procession-ordercheck`.
     ///
     /// Records without a key are reported as unordered. The observer runs under the lock that all
     /// workers of this member share, so a slow observer limits throughput.

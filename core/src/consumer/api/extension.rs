@@ -123,10 +123,10 @@ impl ExtensionHandle<'_> {
         self.0.engine()?.options().tenant.as_ref()?.tenant_of(turn.group()).ok()
     }
 
-    /// Whether each of these running turns may go to a bulk call now. It may not if a pause, a wait, an outage or a lower
-    /// limit came after its start, or if it `is_late` and a shutdown or a handoff waits for it.
+    /// Whether each of these open turns may join a bulk call now. A turn may not if a pause, a requested wait, an
+    /// outage or a lower concurrency began after its start. With `is_late`, a shutdown or a handoff also rules it out.
     ///
-    /// If all may, the caller must make the call.
+    /// If all may join, the call counts as started, and the caller must make it.
     #[must_use]
     pub fn may_begin(&self, turns: &[Turn], is_late: bool) -> Vec<bool> {
         let engine = self.0.engine().filter(|it| !(it.is_closed() || is_late && it.is_stopping()));

@@ -12,14 +12,15 @@ use crate::executor::{CircuitRules, Timeline};
 /// - While the dependency is *up*, a failing record gets its retries, and then reaches the [`Policy`](crate::Policy).
 /// - While it is *degraded*, because many records fail, their last attempts are repeated for up to 15 minutes.
 /// - While it is *down*, because [`min_groups`](Self::min_groups) records in a row have failed or a handler has returned
-///   [`Failure::unavailable`](crate::Failure::unavailable), the breaker is open and failures are no attempts.
+///   [`Failure::unavailable`](crate::Failure::unavailable), the breaker is open and failures spend no attempts.
 ///
 /// Permanent failures and panics neither change the state nor are affected by it. Timeouts count as transient failures.
 /// A failure with a [requested delay](crate::Failure::retry_after) counts only if it is `unavailable`.
 ///
 /// # Probes
-/// An open breaker starts one probe per [`probe_every`](Self::probe_every), and two more for each success. It closes
-/// when as many turns as the concurrency have succeeded, successes span 5 seconds, or only failing records are left.
+/// A *probe* is a turn that tests whether the dependency is back. An open breaker starts one per
+/// [`probe_every`](Self::probe_every), and two more for each success. It closes when the number of successes reaches
+/// the concurrency, when turns have been succeeding for 5 seconds, or when only failing records are left.
 ///
 /// Probes prefer the newest records that have not failed, so older bad records delay a healthy group by
 /// a few probe intervals for each partition.
@@ -30,11 +31,12 @@ use crate::executor::{CircuitRules, Timeline};
 /// Successes raise it again.
 ///
 /// # Tenants
-/// With [tenants](crate::ConsumerBuilder::tenant), each has its own state, limit and breaker. While failing tenants
-/// outnumber successful turns by `min_groups`, one failure opens a tenant's breaker.
+/// With [tenants](crate::ConsumerBuilder::tenant), each has its own state, concurrency limit and breaker. The consumer
+/// also counts failing tenants, and subtracts one for each successful turn. While that count is at least `min_groups`,
+/// the outage is probably shared, so a single failure opens a tenant's breaker.
 ///
 /// A tenant's probes back off: the interval grows to an eighth of the time since its last success, up to 30 seconds.
-/// While it has groups that have not failed, or is not known to be down, it grows to at most four times `probe_every`.
+/// The interval is at most four times `probe_every` while the tenant has untried groups, or is not known to be down.
 ///
 /// The consumer's breaker opens at ten times `min_groups` failing tenants. The failing tenants then share their probes, and
 /// each gets one within 300 intervals. Tenants that have not failed still run.

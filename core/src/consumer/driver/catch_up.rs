@@ -24,7 +24,7 @@ const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Retention is checked eight times per retention period, within these bounds.
 const CHECK_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// About the most bytes that a log stores beside a record's key, payload and headers.
+/// An upper estimate of the bytes that a log stores per record, in addition to its key, payload and headers.
 const RECORD_OVERHEAD: u64 = 100;
 
 type Read = (Claim, Offset, Budget);

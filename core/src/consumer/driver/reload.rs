@@ -77,7 +77,7 @@ async fn reload(engine: &Engine, claim: Claim, policy: CleanupPolicy, offset: Of
     };
     let read = retry(engine, is_wanted, warning, || request().boxed()).await;
     let now = engine.runtime.now();
-    // A gap above the start of the log: a newer record of its key has replaced this one. A restart passes it too.
+    // The read succeeded without this record, so compaction has replaced it. A restart would skip it too.
     let is_replaced = read.is_ok() && may_compact(policy);
     let error = match read {
         Ok(mut chunk) if chunk.records.first().is_some_and(|first| first.offset == offset) => {

@@ -122,7 +122,8 @@ impl Engine {
         }
     }
 
-    /// After a resize with barriers, `SplitCheck` stops the consumer instead.
+    /// Warns if an ordering key has records in two partitions. After a resize with barriers, `SplitCheck` stops the
+    /// consumer instead.
     fn sample_splits(&self, partition: PartitionId, chunk: &Chunk) {
         if !self.options().checks_splits()
             || matches!(self.log(partition).growth(), Growth::Multiples { .. })

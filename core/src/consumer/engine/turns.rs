@@ -17,7 +17,8 @@ use crate::sync::atomic::Ordering;
 const POSTPONE_MIN: Duration = Duration::from_millis(1);
 /// The delay often comes from a server that is not the user's, and holds back progress and retention.
 const POSTPONE_TENANT_MAX: Duration = Duration::from_secs(3_600);
-/// One record that is not due for an hour can delay a bulk, which must not stop its tenant for that long.
+/// The longest that a bulk call's requested delay holds its whole tenant. The delay may be meant for only one record,
+/// such as one that is due in an hour.
 const BULK_HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl Engine {

@@ -505,11 +505,11 @@ pub enum Warning {
         /// The number of restored dead letters.
         records: u64,
     },
-    /// Another client or tool has committed an offset beyond parked records, or their log was restored by itself.
-    /// If newer records of their keys may have run, a redrive is refused.
+    /// Another client or tool has committed an offset beyond parked records, or the park log was restored without its
+    /// source. If newer records of the parked keys may have run, a redrive is refused.
     ///
-    /// Remedy: Seek the partition to `first`, which runs them in order with their successors. Or discard them, so
-    /// that they never run.
+    /// Remedy: Seek the partition to `first`, which runs the parked records and the later ones in order. Or discard the
+    /// parked records, so that they never run.
     #[non_exhaustive]
     ParkedKeysPassed {
         /// The source partition.

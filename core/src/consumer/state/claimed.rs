@@ -9,7 +9,7 @@ use crate::types::{KeyDigest, Offset, PartitionId, Progress, Ranges};
 pub(super) struct ClaimedProgress {
     /// What was finished at the claim, for records without a key.
     keyless: SortedMap<PartitionId, Progress>,
-    /// What was finished at the claim, for every key.
+    /// The ranges in which all records, whatever their key, were finished when the partition was claimed.
     finished: SortedMap<PartitionId, Ranges>,
     /// Empty unless groups can be isolated under a key extractor or a tenant function.
     keys: SortedMap<PartitionId, KeyHistory>,
@@ -55,8 +55,8 @@ impl ClaimedProgress {
         self.keyless.get(&id).is_some_and(|progress| progress.covers(offset))
     }
 
-    /// The offsets that the claim need not read. A digest of the keys must then list them, and progress that
-    /// `is_limited` in size may lack the room for that.
+    /// The finished offsets that the claim need not read. `None` if the progress has a digest of the keys and a size
+    /// limit (`is_limited`): the digest must list the unread ranges, and those might not fit.
     pub(super) fn skippable(&self, id: PartitionId, is_limited: bool) -> Option<&Ranges> {
         self.finished.get(&id).filter(|_| !is_limited || !self.keys.contains_key(&id))
     }

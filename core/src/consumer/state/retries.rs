@@ -31,7 +31,7 @@ pub(super) struct Postponed {
 struct Failing {
     since: Instant,
     warn_after: Duration,
-    /// For how long time had stood still at its last failure.
+    /// The total time of outages and requested waits, as of the record's last failure.
     standstill: Stopped,
 }
 
@@ -65,7 +65,7 @@ impl Retries {
         Some(NextRetry { delay, warn })
     }
 
-    /// Extends the time limit by the growth of `standstill`.
+    /// Extends the record's retry time limit by the outages and requested waits since its last failure.
     pub(super) fn stood_still(&mut self, record: RecordKey, standstill: Stopped, now: Instant) {
         if let Some(failing) = self.failing.get_mut(&record) {
             failing.since = later(failing.since, failing.standstill.advance(standstill)).min(now);

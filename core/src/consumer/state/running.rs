@@ -27,7 +27,7 @@ pub(crate) struct RunningTurns {
     last_start: Option<Instant>,
     /// Since when a worker has been asking in vain for turns that are ready.
     held_since: Option<Instant>,
-    /// A turn runs only once a bulk call has it.
+    /// The handler is a `Bulk`, so an open turn counts as waiting until its call begins.
     has_bulks: bool,
 }
 
@@ -89,7 +89,7 @@ impl RunningTurns {
         !std::mem::replace(&mut self.is_armed, true)
     }
 
-    /// Under a bulk handler, the state of a group's open turn, and since when it has that.
+    /// Under a bulk handler, whether the group's open turn waits for a call or shares one, and since when.
     pub(super) fn bulk_state(
         &self,
         scope: &Scope,

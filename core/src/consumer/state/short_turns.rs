@@ -33,7 +33,7 @@ impl ShortTurns {
         self.0.is_empty()
     }
 
-    /// Groups that have no records any more, by `has_records`, may be forgotten.
+    /// Limits the group's next turns after `batch` has failed. May forget groups for which `has_records` is false.
     pub(super) fn shorten(
         &mut self,
         scope: Scope,

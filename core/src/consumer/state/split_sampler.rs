@@ -16,7 +16,7 @@ pub(crate) struct SplitSampler {
 }
 
 impl SplitSampler {
-    /// Takes records with their ordering keys. Warns once.
+    /// Returns a warning for the first key that is seen in two partitions. The records must have their ordering keys.
     pub(crate) fn sample<'a>(
         &mut self,
         partition: PartitionId,
@@ -28,7 +28,7 @@ impl SplitSampler {
         self.seen.resize(SLOTS, None);
         for stored in records {
             let Some(group) = stored.key().filter(|key| **key != UNKEYED_GROUP) else { continue };
-            // A resize moves keys in order, and equal keys of two logs are separate groups.
+            // Hash the routing epoch and the log too: a resize may move a key, and each log has its own groups.
             let mut hasher = DefaultHasher::new();
             (partition.log, stored.routing, group).hash(&mut hasher);
             let hash = hasher.finish();

@@ -36,7 +36,7 @@ impl Chains {
         std::mem::take(&mut self.horizon_questions)
     }
 
-    /// Allows the eviction of these records of the claim, or of none.
+    /// Sets which payloads of the claim may be evicted. `None` allows no eviction.
     pub(crate) fn set_horizon(&mut self, claim: Claim, evictable: Option<Evictable>, now: Instant) {
         let now = self.time.observe(now);
         if let Some(live) = self.claims.find_live(claim).and_then(|it| self.claims.live_mut(it)) {

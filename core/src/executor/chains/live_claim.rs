@@ -43,8 +43,8 @@ pub(super) struct LiveClaim {
     pub(super) blocked_since: Option<Nanos>,
     /// Its ready chains wait for their tenants, while workers are idle.
     pub(super) is_throttled: bool,
-    /// The end of the progress with which it began, if that had cursors or its ranges may be left unread. Any tenant
-    /// may have finished records below.
+    /// Below this offset, any tenant may have finished records that the claim does not see. It is the end of the
+    /// initial progress if that had cursors or its finished ranges may be skipped, and otherwise 0.
     pub(super) cursors_end: Offset,
     /// The marks of the progress, other than the cursors.
     marks: Bytes,

@@ -32,9 +32,9 @@ struct FetchPosition {
     delivered: Budget,
     /// No read was issued under this claim yet.
     fresh: bool,
-    /// The [skippable](Inlet::skippable) ranges that it has not passed.
+    /// The [skippable](Inlet::skippable) ranges that are still ahead of this position.
     skippable: VecDeque<(Offset, Offset)>,
-    /// It has just skipped more than a read, and the next read may soon reach another such range.
+    /// The last skipped range was larger than a full read, and another skippable range follows.
     is_sparse: bool,
 }
 

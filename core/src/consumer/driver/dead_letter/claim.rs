@@ -201,7 +201,7 @@ struct ClaimLoad<'a> {
     has_inherited: bool,
     /// The replay of the letters that this claim has listed as retired.
     replay: Option<Replay>,
-    /// Held so that the loader uses it, also for the claims that start meanwhile.
+    /// Keeps the survey alive for this claim and concurrent ones. The loader has only a weak reference.
     _survey: Option<Arc<Survey>>,
 }
 

@@ -1,4 +1,5 @@
-//! Finds out whether another client, which has committed beyond held groups, can have handled newer records of theirs.
+//! Checks whether another client, which has committed past parked records, may have handled newer records of their
+//! keys.
 
 use std::collections::HashMap;
 
@@ -8,10 +9,11 @@ use crate::dead_letter::{Group, end_of, for_each, retry_if_trimmed};
 use crate::log::Position;
 use crate::types::{Offset, PartitionId};
 
-/// The search delays the claim, so a longer range is assumed to have such a record.
+/// The most offsets to search, because the search delays the claim. A longer range counts as overtaken.
 const OFFSETS_MAX: u64 = 10_000;
 
-/// `held` has the source offset of each group's last letter, and `next` is the committed offset. In doubt, it says yes.
+/// Whether a held group has a newer record below the committed offset `next`. Also true if the log cannot tell. `held`
+/// has the source offset of each group's last letter.
 pub(super) async fn is_any_overtaken(
     engine: &Engine,
     id: PartitionId,

@@ -19,8 +19,8 @@ use crate::{Error, ErrorKind};
 
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
-/// After each write, redrives wait a few round trips for the listener, because the new record could be a command. So
-/// the next write of results follows after this many times as long as the last one took, up to the commit interval.
+/// The pause between writes of redrive results, as a multiple of the last write's duration, up to the commit interval.
+/// Each write stalls redrives until the listener has read it, because a new record could be an operator's command.
 const WRITE_PAUSE_FACTOR: u32 = 10;
 
 pub(super) async fn redrive_loop(engine: &Engine) {

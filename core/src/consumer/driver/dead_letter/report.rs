@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::types::{Partition, PartitionId};
 use crate::{Error, ErrorKind, Remedy};
 
-/// The remedy for parked records in a mirrored log. [`Remedy::AbandonLetters`] ends it.
+/// The remedy for parked records in a mirrored log. The caller appends [`Remedy::AbandonLetters`].
 pub(super) const AFTER_A_COPY: &str = "follow \"Recovering from a disaster\" in the manual: save the parked \
     records, seek back to the time of the oldest one, discard them, and run once with";
 

@@ -17,7 +17,7 @@ use crate::log::Position;
 
 /// The shortest pause between two rounds. Each round commits.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a round waits for the listener, whose records it then need not read.
+/// How long a summary waits for the listener to catch up, so that it can reuse the records that the listener has read.
 const LISTENER_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]

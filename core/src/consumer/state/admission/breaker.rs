@@ -15,7 +15,8 @@ pub(super) struct Breaker {
     rules: CircuitRules,
     circuit: Circuit,
     time: Timeline,
-    /// The hashes of the tenants with a newly failing record, until they open it. Each success removes the oldest.
+    /// The hashes of the tenants with a newly failing record. Each success removes the oldest, and opening the breaker
+    /// removes all.
     failing_tenants: VecDeque<u64>,
     search: Search,
     waiting: Probes,
@@ -79,7 +80,8 @@ impl Breaker {
         self.is_open() || self.failing_tenants.len() >= self.rules.min_groups
     }
 
-    /// With tenants, only their number opens it, and only successes close it.
+    /// Counts a transient failure. With tenants, the breaker opens only when enough tenants fail, and no failure closes
+    /// it.
     pub(super) fn failed(
         &mut self,
         failure: CircuitFailure<'_>,

@@ -34,7 +34,7 @@ pub(crate) struct ControlWrite {
 }
 
 impl ControlWrite {
-    /// Whether it only notes how far the redrives are.
+    /// Whether the write only marks redriven letters as finished, so that no group waits for it.
     pub(crate) fn is_interim(&self) -> bool {
         self.resumed.is_empty()
             && self.records.iter().all(|it| matches!(it, ControlRecord::Finished { .. }))
@@ -177,7 +177,8 @@ impl DeadLetterState {
         open.is_replaced || index.is_dropped(open.letter, &open.group)
     }
 
-    /// The same for a turn that has waited since its start. A command that is not read yet may concern it too.
+    /// Like [`withdraw`](Self::withdraw), for a turn that has waited for a bulk call. Also true while a dead-letter log
+    /// has unread records, because one of them may be a command for this turn.
     pub(crate) fn may_be_withdrawn(&mut self, turn: &Turn) -> bool {
         self.withdraw(turn) || self.unread.iter().any(|it| it.is_any())
     }

@@ -1,22 +1,23 @@
-//! Measures how long the time limits of retries have stood still.
+//! Measures the time that does not count towards a record's retry time limit.
 
 use std::time::{Duration, Instant};
 
-/// Time stands still while the dependency is down, or has asked for a wait.
+/// A stopwatch that runs while the dependency is down, or has asked for a wait.
 #[derive(Default)]
 pub(super) struct Standstill {
     total: Duration,
-    /// The part that `total` lacks: its start, and its end unless the dependency is down.
+    /// The start and the end of the period that is not yet in `total`. While `is_down`, the end is ignored.
     current: Option<(Instant, Instant)>,
     is_down: bool,
 }
 
-/// The totals of the consumer and of a tenant.
+/// A reading of the consumer's [`Standstill`], and of a tenant's.
 #[derive(Clone, Copy, Default)]
 pub(in crate::consumer::state) struct Stopped(pub(super) [Duration; 2]);
 
 impl Stopped {
-    /// Returns how long time has stood still in between. The two parts mostly overlap, so the larger one counts.
+    /// Moves to the reading `to`, and returns the time stopped since the previous one. The consumer's and the tenant's
+    /// periods mostly overlap, so this is the larger difference and not the sum.
     pub(in crate::consumer::state) fn advance(&mut self, to: Self) -> Duration {
         let from = std::mem::replace(self, to);
         to.0[0].saturating_sub(from.0[0]).max(to.0[1].saturating_sub(from.0[1]))

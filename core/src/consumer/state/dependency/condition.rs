@@ -32,11 +32,13 @@ pub(super) struct Condition {
     turns: u64,
     /// The latest turn that has succeeded.
     success: u64,
-    /// The first attempts after that turn.
+    /// The first attempts that started after the turn `success`, with their turn numbers.
     recent: VecDeque<(u64, Outcome)>,
-    /// Each of these holds until a turn after it succeeds.
+    /// The service is down until a turn with a higher number succeeds.
     down_at: u64,
+    /// The latest first attempt that got no answer. The service is degraded until a later turn succeeds.
     unanswered_at: u64,
+    /// Two different keys have failed in this turn or later ones.
     two_keys_at: u64,
     /// The key and the turn of the last failure.
     last_failure: (u64, u64),
@@ -58,14 +60,15 @@ enum Outcome {
     Unanswered,
 }
 
-/// A leaky bucket over the first attempts: each failure adds [`SPAN`], and each position takes one away.
+/// A leaky bucket that measures the share of failures: each failed first attempt adds [`SPAN`], and every first attempt
+/// drains one.
 #[derive(Default)]
 struct Share {
     positions: u64,
     /// The latest first attempt that has failed, and the bucket's level after it.
     failed: Ticket,
     level: u64,
-    /// The key of that attempt, until a retry succeeds. The bad records of one key are no incident.
+    /// The key of `failed`, until a retry succeeds. Several bad records of one key must not make the state degraded.
     key: Option<u64>,
     /// The state is degraded until this many later first attempts have succeeded.
     owed: u64,
@@ -146,7 +149,7 @@ impl Condition {
         }
     }
 
-    /// Ends the state down without a success, because the record that caused it is gone.
+    /// Leaves [`State::Down`] without a success, because the record that caused it is gone.
     pub(super) fn end_outage(&mut self) {
         self.success = self.turns;
         self.recent.clear();
@@ -156,7 +159,8 @@ impl Condition {
         self.recent.binary_search_by_key(&ticket.turn, |(turn, _)| *turn).ok()
     }
 
-    /// The start of the last `count` outcomes in the row around `index` that are at least as bad as `outcome`.
+    /// Finds the unbroken run of entries around `recent[index]` that are at least as bad as `outcome`. If the run has
+    /// `count` entries or more, returns the index at which its last `count` begin.
     fn row_at(&self, index: usize, count: usize, outcome: Outcome) -> Option<usize> {
         let is_bad = |it: &&(u64, Outcome)| it.1 >= outcome;
         let end = index + self.recent.range(index..).take_while(is_bad).count();

@@ -1,14 +1,16 @@
-//! Decides how many turns run while the handler's dependency pushes back.
+//! Lowers the concurrency while the handler's dependency *pushes back*: calls time out, or are refused as with a 429.
 //!
-//! 1. Pushback lowers the limit to what the dependency has just accepted. At a timeout that no later turn has
-//!    overtaken, that is half of the successes meanwhile. At a refusal, such as a 429, it is the turns that still run.
-//!    If none does, it is the successes since the previous such refusal. A refusal leaves room for one bulk.
-//! 2. Each success adds one, which doubles the limit per round. During a *hold*, it stays under a ceiling: the limit
-//!    that began the hold, less one for each further refusal. A turn that is far from its timeout ignores the ceiling.
-//! 3. A hold lasts twice as long as the timeout or the refusal's wait. Whenever pushback returns, the next hold is four
-//!    times longer. So one freeze is soon forgotten, and a small service is seldom probed.
-//! 4. Records that have timed out get at most half of the places. Under a lowered limit that no other record uses, they
-//!    get all, and one more place is kept free.
+//! 1. A timeout lowers the limit to half of the turns that succeeded while the call ran: 20 successes give a limit of
+//!    10. The timeout is ignored if a later turn has succeeded, because then the record is slow and not the service.
+//! 2. A refusal lowers the limit to the number of turns that still run. If none runs, the service limits the rate, and
+//!    the limit becomes the number of successes since that last happened. One bulk always fits.
+//! 3. Each success raises the limit by one, which doubles it per round of calls, as in TCP slow start.
+//! 4. Pushback starts a *hold*, during which the limit does not grow beyond the value that it was lowered to. Each
+//!    further refusal lowers that ceiling by one. A success in under a quarter of the timeout ignores the ceiling.
+//! 5. The first hold lasts twice as long as the timeout or the requested wait. If pushback returns after a success, the
+//!    next hold is four times longer. So one freeze is soon forgotten, and a small service is seldom overloaded.
+//! 6. Records that have timed out before may use half of the limit. If the limit is lowered and no other record runs,
+//!    they may use all of it, and one extra turn is allowed so that a new record can still start.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +18,7 @@ use crate::runtime::later;
 
 /// The longest hold, as a multiple of the timeout or the wait.
 const HOLD_MAX: u32 = 32;
-/// A time is short if it is under this part of the timeout.
+/// A duration counts as short if it is less than the timeout divided by this.
 pub(super) const SHORT_PARTS: u32 = 4;
 
 #[derive(Default)]
@@ -24,11 +26,11 @@ pub(super) struct Limit {
     running: usize,
     /// Those of the running turns whose records have timed out before.
     running_timed_out: usize,
-    /// When the last of the other turns started.
+    /// When the latest turn started whose record had not timed out before.
     other_started_at: Option<Instant>,
-    /// It wraps around.
+    /// Counts successful turns. It wraps around, so use only differences.
     successes: u32,
-    /// The latest start of a turn that has succeeded, and the duration of the last that did.
+    /// See [`Self::newest_success`].
     newest_success: Option<(Instant, Duration)>,
     lowered: Option<Box<Lowered>>,
 }
@@ -45,7 +47,7 @@ struct Lowered {
     cause: Pushback,
     ceiling: usize,
     hold_until: Instant,
-    /// The length of that hold, as a multiple of its cause's time.
+    /// The length of the current hold, as a multiple of the timeout or the requested wait.
     hold: u32,
     /// Whether a turn has succeeded since the hold began.
     has_succeeded: bool,
@@ -64,7 +66,7 @@ impl Limit {
         self.successes
     }
 
-    /// The latest start of a turn that has succeeded, and the duration of the last that did.
+    /// Among successful turns: the latest start time, and the duration of the one that ended last.
     pub(super) const fn newest_success(&self) -> Option<(Instant, Duration)> {
         self.newest_success
     }
@@ -104,7 +106,7 @@ impl Limit {
         self.running_timed_out -= usize::from(had_timed_out);
     }
 
-    /// A turn that ran `since` then has succeeded.
+    /// Counts the success of a turn that started at `since`.
     pub(super) fn succeeded(&mut self, since: Instant, concurrency: usize, now: Instant) {
         let took = now.saturating_duration_since(since);
         self.successes = self.successes.wrapping_add(1);
@@ -121,15 +123,17 @@ impl Limit {
         }
     }
 
-    /// Whether the record of a turn that has timed out is slow, and not the dependency: a turn has succeeded that started
-    /// clearly later, or that started at about the same time and was quick.
+    /// Whether a timeout of the turn that started at `since` is due to its record, and not to a queue at the service.
+    /// That is so if another turn has succeeded that started clearly later, or started at about that time and was
+    /// quick.
     pub(super) fn is_overtaken(&self, since: Instant, now: Instant) -> bool {
         let short = now.saturating_duration_since(since) / SHORT_PARTS;
         let Some((start, took)) = self.newest_success else { return false };
         if took < short { later(start, short) > since } else { start > later(since, short) }
     }
 
-    /// The limit for a turn that has timed out, unless that is no pushback. It had started after `successes`.
+    /// The new limit after a timeout, or `None` if the timeout shows no overload. `since` and `successes` are the time
+    /// and the count of successes at the turn's start.
     pub(super) fn accepted_at_timeout(
         &self,
         since: Instant,
@@ -140,7 +144,7 @@ impl Limit {
         (!self.is_overtaken(since, now) && accepted < self.running).then_some(accepted)
     }
 
-    /// Call this after [`ended`](Self::ended).
+    /// Lowers the limit after a refusal. Call [`ended`](Self::ended) first, so that the turn does not count as running.
     pub(super) fn refused(&mut self, wait: Duration, bulk_turns: usize, now: Instant) {
         self.lower(self.running.max(bulk_turns).max(1), Pushback::Refusal(wait), now);
         let Some(it) = &mut self.lowered else { return };

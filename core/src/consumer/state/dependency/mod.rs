@@ -1,10 +1,14 @@
 //! Follows the service that the handler calls: its [`Condition`] and its [`Limit`], for the consumer and for each tenant.
 //!
-//! A failed last attempt goes to the policy if both conditions are up, and were when the turn started. Otherwise it is
-//! repeated: without limit while one is down, and for [`PATIENCE`] while one is degraded or other turns have left
-//! the record no room.
+//! When a record's last attempt fails, the conditions of the consumer and of the record's tenant decide what follows:
 //!
-//! The consumer's condition treats a tenant like a key. It ignores a tenant that is failing while others succeed.
+//! - Both are up, and were up when the turn started: the record goes to the failure policy.
+//! - One is down: the attempt is repeated without limit.
+//! - One is degraded, or other turns may have kept the service too busy for this record: the attempt is repeated for up
+//!   to [`PATIENCE`].
+//!
+//! The consumer's condition counts all keys of a tenant as one key. It ignores a tenant that fails while others
+//! succeed.
 
 mod clock;
 mod condition;
@@ -25,20 +29,22 @@ use crate::failure::{Failure, truncate};
 use crate::runtime::later;
 use crate::types::{GroupCursor, GroupKey, PartitionId};
 
-/// It starts again whenever a repeated last attempt succeeds, because that shows that waiting helps.
+/// How long a last attempt is repeated while the service is degraded. The time starts again whenever another record's
+/// repeated attempt succeeds, because that shows that waiting helps.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
-/// A tenant may have too few keys to become degraded, so a record waits this long for one of them to succeed.
+/// How long after its first failure a record is kept from the policy, unless another key of its tenant succeeds. A
+/// small tenant may have too few keys to ever count as degraded.
 const TENANT_PATIENCE: Duration = Duration::from_secs(60);
 /// The shortest and the longest backoff of a repeated last attempt.
 const REPEAT_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-/// For this long, a success or a failure describes the present.
+/// An older success or failure says nothing about the service's present state.
 const RECENT: Duration = Duration::from_secs(120);
 /// Records and tenants that have not failed for this long may be forgotten.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Dependency {
-    /// Without a circuit breaker, only requested waits are followed.
+    /// Without a circuit breaker, only the waits of `Failure::postpone_tenant` are tracked.
     has_breaker: bool,
     has_tenants: bool,
     until_end: bool,
@@ -47,12 +53,13 @@ pub(super) struct Dependency {
     tenants: HashMap<GroupKey, Caller>,
     /// The failed record of each group, by the group's hash.
     records: HashMap<u64, Failing>,
-    /// Counts successes and first failures, and the records that have failed again since the last of those.
+    /// Counts the results that tell something new about the service: successes, and the first failure of each record.
     news: u64,
+    /// How many failing records have failed again since `news` last grew. Once all have, `until_end` stops waiting.
     failed_since_news: usize,
-    /// The hash of the tenant whose timeout was last pushback, and the time.
+    /// The last timeout that suggested an overload of the whole service: the hash of its tenant, and its time.
     last_timeout: Option<(u64, Instant)>,
-    /// How long the last turn ran that timed out, or whose record had done so.
+    /// The duration of the latest turn that timed out or retried a timed-out record. It estimates the timeout.
     timed_out_took: Duration,
     /// The most turns that have shared a call.
     bulk_turns: usize,
@@ -60,18 +67,19 @@ pub(super) struct Dependency {
     prune_at: usize,
 }
 
-/// The consumer, or a tenant.
+/// The service as one caller sees it: the whole consumer, or one tenant.
 #[derive(Default)]
 struct Caller {
     condition: Condition,
     limit: Limit,
     standstill: Standstill,
-    /// Its entries in [`Dependency::records`].
+    /// How many entries of [`Dependency::records`] belong to this caller.
     failing: usize,
     /// The repeated last attempts that have succeeded.
     rescues: u64,
-    /// The last failure that found it up, and the last failure or refusal.
+    /// The time of the last failure while the condition was up, which is the start of the current incident.
     failing_since: Option<Instant>,
+    /// The time of the last failure, or the end of the last requested wait.
     failed_at: Option<Instant>,
     error: String,
 }
@@ -84,8 +92,9 @@ struct Failing {
     has_timed_out: bool,
     /// [`Dependency::news`] at its last failed retry.
     news: u64,
-    /// When its last attempt first failed, and how much of the time since then counts towards [`PATIENCE`].
+    /// When the record's last attempt first failed.
     waits_since: Option<Instant>,
+    /// How much of the time since `waits_since` counts towards [`PATIENCE`].
     degraded: Duration,
     /// [`Dependency::standstill`] at its last failure.
     standstill: Stopped,
@@ -93,14 +102,14 @@ struct Failing {
     rescues: [u64; 2],
 }
 
-/// What held when a turn started. A pair is for the consumer and for the turn's tenant.
+/// The state of the service when a turn started. Each array has the consumer's value, and then the tenant's.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stamp {
     /// `None` once the turn's result is counted.
     tickets: Option<[Ticket; 2]>,
     pub(super) successes: [u32; 2],
     was_up: bool,
-    /// Only for its tenant, if it has one.
+    /// The service was down for the turn's tenant, or without tenants for the consumer.
     pub(super) was_down: bool,
     has_timed_out: bool,
     /// The wait that its handler has asked for.
@@ -170,7 +179,8 @@ impl Dependency {
         )
     }
 
-    /// `group` may be `None` unless [`has_failures`](Self::has_failures).
+    /// Counts the start of a turn. `group` is the hash of its group, which is needed only while
+    /// [`has_failures`](Self::has_failures) is true.
     pub(super) fn started(
         &mut self,
         group: Option<u64>,
@@ -196,7 +206,7 @@ impl Dependency {
         stamp
     }
 
-    /// `group` is as for [`started`](Self::started).
+    /// Counts a success. `group` is as for [`started`](Self::started).
     pub(super) fn succeeded(
         &mut self,
         call: &mut Call<'_>,
@@ -284,13 +294,13 @@ impl Dependency {
         self.remove(group).is_some()
     }
 
-    /// Ends the state down for the consumer and for a tenant, unless they have failed records.
+    /// Stops treating the service as down for the consumer and for the tenant, each only if it has no failing record.
     pub(super) fn end_outage(&mut self, tenant: Option<&GroupKey>, now: Instant) {
         self.callers(tenant).filter(|it| it.failing == 0).for_each(|it| it.condition.end_outage());
         self.update_standstill(tenant, now);
     }
 
-    /// A pause has ended, which must not have used up any record's [`PATIENCE`].
+    /// Call this when a pause ends, so that the paused time does not count towards any record's [`PATIENCE`].
     pub(super) fn resumed(&mut self, now: Instant) {
         self.records.values_mut().for_each(|record| record.failed_at = now);
     }
@@ -299,7 +309,8 @@ impl Dependency {
         self.remove_all(|record| record.partition == partition);
     }
 
-    /// Forgets old entries, because a record can leave without a turn. Returns the tenants that lose a limit.
+    /// Forgets old entries, because a record can disappear without a turn, as when it is skipped. Returns the forgotten
+    /// tenants whose concurrency had been lowered.
     pub(super) fn prune(&mut self, now: Instant) -> Vec<GroupKey> {
         if self.records.len() + self.tenants.len() <= self.prune_at {
             return Vec::new();
@@ -349,8 +360,8 @@ impl Dependency {
         if !awaits_tenant && (!waits || self.breaker.give_up_after.is_some_and(|it| waited >= it)) {
             return None;
         }
-        // A record is due within a quarter of the incident's length after its end. The few records of a small tenant
-        // are its only probes, so they are repeated as often as those.
+        // Back off for a quarter of the time waited so far, so that a short incident adds only a short delay. A tenant
+        // without successes may have no other records to probe with, so its records are repeated at the rate of probes.
         let probes = self.breaker.probe_every.saturating_mul(self.consumer.failing as u32);
         let delay = if is_tenant_out { probes.min(waited / 4) } else { waited / 4 };
         let delay = delay.clamp(REPEAT_AFTER[0], REPEAT_AFTER[1]);
@@ -358,7 +369,8 @@ impl Dependency {
         Some(delay.mul_f64(1.0 - fastrand::Rng::with_seed(group ^ self.news).f64() / 2.0))
     }
 
-    /// Whether other turns may have filled the service. The conditions miss that, because they ignore retries.
+    /// Whether the record may have failed only because other turns kept the service busy. A [`Condition`] does not
+    /// detect that, because it ignores retries.
     fn is_crowded_out(
         &self,
         failed: Failed<'_>,
@@ -384,7 +396,8 @@ impl Dependency {
         condition.state().min(if is_one_tenant { State::Degraded } else { State::Down })
     }
 
-    /// Whether a turn has recently succeeded that started while this tenant was failing.
+    /// Whether this tenant fails while the service works for others: a recent turn has succeeded that started after the
+    /// tenant began to fail.
     fn is_apart(&self, tenant: Option<&GroupKey>, now: Instant) -> bool {
         let own = tenant.and_then(|it| self.tenants.get(it)).filter(|it| it.is_failing());
         own.zip(self.consumer.limit.newest_success()).is_some_and(|(own, (start, _))| {

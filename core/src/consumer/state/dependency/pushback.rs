@@ -21,7 +21,8 @@ impl Dependency {
         callers.any(|it| it.limit.places().is_some_and(|places| it.limit.running() > places))
     }
 
-    /// So many `turns` begin a bulk call. Returns the counts of successes for their [`Stamp`](super::Stamp)s.
+    /// Notes the start of a bulk call with this many turns. Returns the counts of successes for their
+    /// [`Stamp`](super::Stamp)s.
     pub(in crate::consumer::state) fn begin_call(
         &mut self,
         turns: usize,
@@ -31,7 +32,8 @@ impl Dependency {
         [None, tenant].map(|it| self.caller(it).map_or(0, |it| it.limit.successes()))
     }
 
-    /// How long a group must wait, because the records that have timed out have their share of the places.
+    /// How long to delay a group whose record has timed out before, if such records already use their share of the
+    /// limit.
     pub(in crate::consumer::state) fn delay(
         &self,
         group: u64,
@@ -61,7 +63,7 @@ impl Dependency {
             [accepted(None, call.stamp.successes[0]), accepted(tenant, call.stamp.successes[1])];
         if let Some(tenant) = tenant {
             limits[0].take_if(|_| !self.is_shared_timeout(tenant, since, now));
-            // Two limits for one queue would leave it idle.
+            // Lower only one of the two limits. Both together would leave the service idle.
             limits[1] = limits[1].filter(|_| limits[0].is_none());
         }
         let is_new = self.places(None).is_none() && self.places(tenant).is_none();
@@ -89,8 +91,9 @@ impl Dependency {
         }
     }
 
-    /// Whether a tenant's timeout is pushback for the whole consumer. Tenants may hang each by itself, so it takes two, and
-    /// a sign that they share a queue: the latest success was slow, or there has been none for long.
+    /// Whether a tenant's timeout should lower the limit of the whole consumer. Each tenant may have its own endpoint,
+    /// so this needs timeouts of two tenants, and a sign that they share a queue: the latest success was slow, or
+    /// nothing has succeeded for [`RECENT`].
     fn is_shared_timeout(&mut self, tenant: &GroupKey, since: Instant, now: Instant) -> bool {
         let (hash, success) =
             (GroupCursor::hash_of(Some(tenant)), self.consumer.limit.newest_success());

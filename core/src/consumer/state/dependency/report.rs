@@ -10,7 +10,7 @@ use crate::types::GroupKey;
 use crate::wording;
 
 impl Dependency {
-    /// The latest failure, if records wait for an outage that is not that of one tenant.
+    /// The latest error, if records wait because the service is down for the whole consumer.
     pub(in crate::consumer::state) fn outage(&self) -> Option<&str> {
         (self.is_down(None) && self.has_failures()).then_some(&self.consumer.error)
     }

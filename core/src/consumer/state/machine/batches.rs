@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::types::{GroupKey, PartitionId};
 
 impl State {
-    /// A turn of several records has failed, and the failure names none of them.
+    /// Shortens the group's next turns, after a batch has failed without naming the bad record.
     pub(crate) fn shorten_turns(&mut self, running: &Running, failure: &Failure) {
         let Some(&last) = running.rest.last() else { return };
         let (claim, records) = (running.claim, running.rest.len() + 1);
@@ -24,7 +24,7 @@ impl State {
         self.short_turns.shorten(scope, batch, |it| self.executor.explain(it).is_some());
     }
 
-    /// Returns the part of the turn that may run after such a failure.
+    /// Cuts the turn to the length that [`shorten_turns`](Self::shorten_turns) has set for its group, if any.
     pub(super) fn pass_short_turns(&mut self, turn: Turn) -> Turn {
         if self.short_turns.is_empty() {
             return turn;
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// Under an order per partition, a batch has several keys.
+    /// The scope whose turns are shortened. Unless the order is per key, a batch mixes keys, so it is the partition.
     fn batch_scope(&self, partition: PartitionId, key: Option<GroupKey>) -> Scope {
         Scope { partition, key: key.filter(|_| self.ordering() == Order::PerGroup) }
     }

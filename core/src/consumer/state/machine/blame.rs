@@ -1,4 +1,4 @@
-//! Decides whether a transient failure is an attempt, and opens the circuit breakers.
+//! Decides whether a transient failure counts as an attempt, and opens the circuit breakers.
 
 use std::time::Instant;
 
@@ -35,7 +35,7 @@ impl State {
             && !failure.is_unavailable()
             && !self.dependency.is_down(tenant.as_ref())
         {
-            // Otherwise the search for one bad record would look like many failures.
+            // Keep a failed batch from the breaker: halving it to find one bad record would look like many failures.
             if failure.is_timeout() {
                 self.note_timeout(running.id, now, effects);
             }

@@ -99,7 +99,7 @@ pub(crate) struct State {
     failed_groups: FailedGroups,
     hidden: Hidden,
     short_turns: ShortTurns,
-    /// A handler sets it by reading the first payload of a batch. `None` once that is reported.
+    /// Set when a handler calls `Turn::payload` or `decode` on a batch. `None` once `BatchUnread` is reported.
     reads_only_head: Option<Arc<AtomicBool>>,
     delay: Option<Delay>,
     barriers: Barriers,

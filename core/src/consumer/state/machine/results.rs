@@ -13,7 +13,7 @@ use crate::runtime::later;
 use crate::types::GroupKey;
 
 impl State {
-    /// The concurrency, or less after pushback.
+    /// The configured concurrency, or the lower limit that timeouts or refusals have caused.
     pub(super) fn turns_max(&self) -> usize {
         self.admission.concurrency().min(self.dependency.places(None).unwrap_or(usize::MAX))
     }
@@ -97,7 +97,7 @@ impl State {
         }
     }
 
-    /// Tells the executor the limit of this tenant, and of those that are forgotten now.
+    /// Passes this tenant's lowered concurrency to the executor, and lifts the limits of tenants that were pruned.
     pub(super) fn update_caps(&mut self, tenant: Option<GroupKey>, now: Instant) {
         for name in self.dependency.prune(now).into_iter().chain(tenant) {
             if let Some(executor) = self.executor.extended_mut() {

@@ -42,7 +42,7 @@ impl State {
         partitions.filter(is_still).find_map(|partition| self.describe_stall(partition, now))
     }
 
-    /// Says so if turns that have run for `time` take every place.
+    /// A message for the status, if the concurrency is used up by turns that have all run for at least `time`.
     pub(super) fn describe_hang(&self, time: Duration, now: Instant) -> Option<String> {
         let (running, turns_max) = (self.running.len(), self.turns_max());
         let reserve =

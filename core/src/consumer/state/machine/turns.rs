@@ -331,7 +331,7 @@ impl State {
         standstill
     }
 
-    /// The handler has postponed the record at `offset`. Its retry time limit `restarts_at` that time.
+    /// The handler has postponed the record at `offset`. With `restarts_at`, its retry time limit starts again then.
     pub(crate) fn postponed(
         &mut self,
         running: &Running,

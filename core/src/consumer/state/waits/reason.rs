@@ -100,7 +100,7 @@ impl Wait {
             Self::GroupPaused | Self::Circuit | Self::Tenant => Rules {
                 may_isolate: true,
                 may_park: false,
-                // In an outage, the time stands still instead.
+                // `Dependency::standstill` already takes outages out of the retry time.
                 means: KeptTurn { stops_retry_clock: matches!(self, Self::GroupPaused) },
             },
             Self::CrashMark | Self::Suspect => Rules {

@@ -92,11 +92,11 @@ impl WindowSearch {
 pub(crate) struct Evictable {
     /// The log keeps the records from here on for long enough to read them again.
     pub(crate) from: Offset,
-    /// Compaction may replace any of them, so a window evicts only once it can read no further.
+    /// Compaction may remove any record before it is read again, so evict only when the claim cannot read on otherwise.
     pub(crate) is_last_resort: bool,
 }
 
-/// What the log last said about the records of a claim.
+/// The log's latest answer to which records of a claim are [`Evictable`], and when to ask again.
 #[derive(Debug, Default)]
 pub(crate) struct Horizon {
     /// `None` until the first answer, and if the log could not be asked.

@@ -36,7 +36,7 @@ pub(crate) struct LagMonitor {
     member_finished: u64,
     /// A counter of the claim's changes, as of then.
     changes: u64,
-    /// When a sample last found that counter changed.
+    /// When a sample last found a new value of `changes`.
     active_at: Nanos,
     /// It had changed since the sample before, so a group that was fast then may have stopped since.
     was_active: bool,
@@ -86,8 +86,8 @@ impl LagMonitor {
         self.sampled_at.map_or(0, |at| at.saturating_add(interval))
     }
 
-    /// When the next sample is due instead, if a claim of this many records stands still. All such claims get the same
-    /// time, so that the check of one sets no new timer for another.
+    /// For a large claim in which nothing has changed for a while, the time until which sampling pauses. The time is
+    /// rounded, so that all such claims share one timer.
     pub(crate) fn rests_until(&self, changes: u64, records: u64) -> Option<Nanos> {
         let at = self.sampled_at.filter(|at| at.saturating_sub(self.active_at) >= STILL_AFTER)?;
         (records >= STILL_RECORDS_MIN && !self.needs_timer(changes))

@@ -89,8 +89,8 @@ pub(crate) const SAMPLE_SOON: Nanos = 50 * MS;
 /// The time between samples of a full claim in which no group can be isolated.
 pub(crate) const SAMPLE_FULL: Nanos = 200 * MS;
 pub(crate) const SAMPLE_OTHERWISE: Nanos = 1_000 * MS;
-/// A sample walks the window. So a claim with this many records, of which none has arrived or finished for this long,
-/// is sampled only at this interval, and not for each probe of an outage.
+/// A claim with `STILL_RECORDS_MIN` records, none of which has arrived or finished for `STILL_AFTER`, is sampled only
+/// once per `SAMPLE_STILL`. A sample walks the whole window, which costs too much for each probe of an outage.
 pub(crate) const STILL_RECORDS_MIN: u64 = 256;
 pub(crate) const STILL_AFTER: Nanos = 10_000 * MS;
 pub(crate) const SAMPLE_STILL: Nanos = 4_000 * MS;

@@ -21,7 +21,7 @@ impl Chains {
         }
     }
 
-    /// Sets or removes a second limit on the running turns of a tenant.
+    /// Sets or removes the overload limit on a tenant's running turns. Its configured concurrency applies too.
     pub(crate) fn cap_tenant(&mut self, name: &GroupKey, turns: Option<usize>) {
         let Some(tenants) = self.tenants.as_mut().filter(|it| it.caps.get(name) != turns.as_ref())
         else {

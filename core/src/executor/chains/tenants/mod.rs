@@ -488,8 +488,8 @@ impl Tenant {
             && !(self.circuit.is_weak() && self.ready.has_untried())
     }
 
-    /// Whether its next turn is a probe that no redrive may take. A redriven record has failed before, so it comes
-    /// after the untried groups, and alternates with the failed ones.
+    /// Whether the tenant's next probe must be an ordinary record, and not a redriven one. A redriven record has failed
+    /// before, so it comes after the untried groups, and alternates with the failed ones.
     fn probes_chain(&self) -> bool {
         self.circuit.is_open()
             && (self.ready.has_untried() || !self.ready.is_empty() && self.circuit.probes_oldest())
