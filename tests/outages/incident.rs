@@ -24,7 +24,7 @@ pub(crate) struct Traffic {
     pub(crate) burst: usize,
     pub(crate) seconds: f64,
     pub(crate) keys: usize,
-    /// All records of a key meet the outage, or none.
+    /// The outage affects either all records of a key or none of them.
     pub(crate) fails_by_key: bool,
 }
 
@@ -139,7 +139,7 @@ fn percentile(values: impl Iterator<Item = f64>, share: f64) -> f64 {
 }
 
 impl Sent {
-    /// Returns its kind.
+    /// Counts a call for this record, and returns the record's `kind`.
     const fn called(&mut self, now: f64) -> f64 {
         if self.calls == 0 {
             self.first_call = now;

@@ -24,11 +24,13 @@ pub(crate) struct Behaviour {
     pub(crate) work: f64,
     pub(crate) spread: f64,
     pub(crate) workers: usize,
-    /// What a call gets if no worker is free. Otherwise it is queued, and runs even if the caller has given up.
+    /// The answer to a call when no worker is free. With `None`, the call is queued, and runs even if its caller gives
+    /// up.
     pub(crate) excess: Option<Answer>,
     /// The calls per second, beyond which it answers 429.
     pub(crate) quota: u32,
-    /// For this long, the `affected` share of the records get `fails` in the share `chance` of their calls.
+    /// The length of the outage. It hits the share `affected` of the records, each of whose calls then gets the answer
+    /// `fails` with the probability `chance`.
     pub(crate) outage: f64,
     pub(crate) affected: f64,
     pub(crate) chance: f64,

@@ -64,7 +64,7 @@ impl PostgresLog {
     /// of sqlx. The log runs on a background thread, so it needs no runtime.
     ///
     /// Logs whose URLs differ only in `log` share at most six connections, of which one renews leases and one waits for
-    /// records. The parameter `max_connections`, from 3 on, changes that number; give it to the log that is opened first.
+    /// records. To change that number, add `max_connections` (at least 3) to the URL of the log that is opened first.
     ///
     /// # Errors
     /// Those of `open`, and [`Config`](ErrorKind::Config) for a malformed URL. No error repeats the URL.

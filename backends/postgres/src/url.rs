@@ -12,7 +12,7 @@ use tokio::runtime::{Builder, Handle};
 use crate::db::{failed, runtime_gone};
 
 const OPERATION: &str = "connect to PostgreSQL";
-/// The default of `max_connections`. Twelve such processes leave a quarter of PostgreSQL's default limit.
+/// The default of `max_connections`. Twelve processes then use 72 of PostgreSQL's default 100 connections.
 const CONNECTIONS: u32 = 6;
 /// The connections for leases and for the wait for records. They are outside the pool, so a busy pool delays neither.
 const DEDICATED: u32 = 2;
@@ -50,7 +50,7 @@ pub(crate) struct Database {
     options: PgConnectOptions,
     /// The URL without procession's own parameters.
     url: String,
-    /// What `max_connections` leaves for the pool.
+    /// `max_connections` minus the [`DEDICATED`] connections, if the URL sets it.
     pool_size: Option<u32>,
 }
 

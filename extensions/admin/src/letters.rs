@@ -29,7 +29,7 @@ pub(crate) struct Totals {
     name: GroupKey,
     groups: usize,
     dead_letters: u64,
-    /// Those of the keys whose redrive is requested.
+    /// How many of the dead letters belong to keys whose redrive is requested.
     redriving: u64,
     /// Of the key that failed last.
     last_error: Value,

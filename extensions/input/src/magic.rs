@@ -35,7 +35,7 @@ pub(crate) fn read_start(input: &mut impl Read) -> io::Result<Vec<u8>> {
     while UNREADABLE.iter().any(|(magic, _)| magic.len() > start.len() && agree(magic, &start))
         && input.take(1).read_to_end(&mut start)? > 0
     {}
-    // In UTF-16LE, a zero byte follows a line end. Plain text does not wait for that.
+    // In UTF-16LE, a zero byte follows the newline. Do not wait for that byte if the line looks like plain text.
     let is_line = |start: &[u8]| {
         let is_plain = str::from_utf8(start).is_ok() && start.iter().all(|it| *it >= b'\t');
         let ends = start.iter().filter(|it| b"\r\n".contains(it)).count();

@@ -31,8 +31,8 @@ pub async fn on_connection<T: 'static>(
     Ok(session.run_within(limit, statements).await)
 }
 
-/// Keeps a connection from one statement to the next, which saves the pool's two pings for each. It is for a pool that
-/// nothing else uses, and for callers that repeat a failed statement.
+/// Keeps a connection between statements, which saves the two pings of each checkout from the pool. Nothing else may
+/// use that pool. Callers must retry a failed statement, because the connection may have broken unnoticed.
 #[derive(Debug, Default)]
 pub struct KeptConnection(Mutex<Option<(Session<Postgres>, Instant)>>);
 

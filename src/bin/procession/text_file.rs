@@ -9,7 +9,7 @@ pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, String> {
     read_or(path, bytes_max, |_| None)
 }
 
-/// Like [`read`], with a decoder for other files.
+/// Like [`read`], but tries `decode` on a file in another encoding.
 pub(crate) fn read_or(
     path: &Path,
     bytes_max: u64,

@@ -29,7 +29,7 @@ fn only_the_record_that_fails_alone_reaches_the_policy() {
                     }
                     alone.fetch_add(usize::from(records.len() == 1), SeqCst);
                     match how {
-                        // The count cannot mean a turn of the call.
+                        // `Bulk` must ignore `after_first`, which does not say which turn of the call it means.
                         "permanent" if is_bulk => Err(Failure::permanent("bad").after_first(0)),
                         "permanent" => Err(Failure::permanent("bad")),
                         "transient" => Err(Failure::transient("bad")),

@@ -55,7 +55,7 @@ fn a_refusal_keeps_bulks_whole_and_parks_nothing() {
             let site = Site::new(1, 0);
             let sink = quota(5, 5..5 + seconds, refusal);
             site.during(Bulk::new(100), builder(&site), sink, async |_| site.traffic(20).await);
-            // Without a refusal, it takes 40.
+            // Without a refusal, this traffic takes 40 calls.
             let calls = site.calls().len() as u64;
             println!("{calls} calls with {seconds} s of {:?}", refusal());
             assert!(calls <= 40 + 25 * seconds, "{:?}", site.sizes());

@@ -18,7 +18,7 @@ const TENANTS_MAX: usize = 500;
 const CHECKLIST_KEYS_MAX: usize = 20_000;
 /// An open breaker must probe stuck keys to find the healthy ones among them. It tries this many within 30 s.
 const PROBED_KEYS_MAX: usize = 36;
-/// That holds for a tenant while fewer than 100 fail, because from then on they share their probes.
+/// Keeps the failing tenants below 100. From there on they share their probes, and each search would take longer.
 const OTHER_TENANTS_MAX: usize = 99 - PROBED_KEYS_MAX;
 /// Around the breaker's 10 keys, the crash guard's 17 and 64 marks, Kafka's 110 to 140 cursors and 1,000 gaps, and the
 /// 240 and 256 workers.

@@ -28,7 +28,7 @@ impl KafkaLog {
         let metadata =
             client.client().fetch_metadata(Some(self.topic()), state.options.connect_within);
         let metadata = metadata.map_err(|cause| error(operation.clone(), cause))?;
-        // A partition has more while it is reassigned.
+        // Take the minimum, because a partition has extra replicas while it is reassigned.
         let partitions = metadata.topics().iter().flat_map(MetadataTopic::partitions);
         let count = partitions.map(|it| it.replicas().len() as u16).filter(|it| *it > 0).min();
         count.ok_or_else(|| from_code(operation, Code::LeaderNotAvailable))

@@ -25,13 +25,13 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// A client whose fetches `wait` for records.
+    /// `wait` is how long the broker may hold a fetch while it has no records.
     pub(super) fn new(options: &KafkaOptions, wait: Duration, reach: Reach) -> Result<Self, Error> {
         let topic = options.topic.clone();
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
         let mut config = config(options, wait, reach.properties());
         if reach == Reach::OneBatch {
-            // The user's sizes are meant for throughput.
+            // Override the user's fetch sizes, which are tuned for the throughput of the group's consumer.
             for (name, value) in reach.properties() {
                 config.set(name, *value);
             }
@@ -85,8 +85,8 @@ impl Client {
         self.queue.len()
     }
 
-    /// Waits up to a second for an event, and leaves it in the queue for a moment. librdkafka sends its next fetch at
-    /// once unless it finds the queue full.
+    /// Waits up to a second for an event, and leaves it queued for a moment. librdkafka then finds the queue full and
+    /// backs off, instead of fetching another batch at once.
     pub(super) fn await_backoff(&self) {
         for _ in 0..1_000 {
             let has_arrived = self.queued() > 0;

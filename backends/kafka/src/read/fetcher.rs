@@ -37,7 +37,7 @@ type Bounded = (Want, Offset);
 pub(super) struct Fetcher {
     client: Client,
     reach: Reach,
-    /// The client of the other reach, once that was needed. It has no assignment.
+    /// The idle client with the other [`Reach`], kept for the next switch. It has no assignment.
     spare: Option<Client>,
     streaks: Streaks,
     ahead: ReadAhead,

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use procession_core::{Chunk, Offset, Partition, Want};
 
-/// A read of up to this many records is probably for a retry or a check, which no other read continues.
+/// A read of up to this many records is probably for a retry or a check, so the records after it are not needed.
 const FEW_RECORDS: u64 = 16;
-/// Small reads are a scan after all once this many in a row have continued each other.
+/// Small reads count as a scan once this many in a row have each started where the previous one ended.
 const STREAK_MIN: u32 = 8;
 
 /// How far a client fetches. librdkafka fixes that when the client is created.
@@ -21,11 +21,11 @@ pub(super) enum Reach {
 impl Reach {
     pub(super) const fn properties(self) -> &'static [(&'static str, &'static str)] {
         match self {
-            // A short queue, because what is fetched for a read that is not continued is wasted.
+            // Keep the queue short: its records are wasted unless the next read continues this one.
             Self::Ahead => &[
                 ("queued.min.messages", "4096"),
                 ("queued.max.messages.kbytes", "4096"),
-                // A response ends with a part of a batch, which is fetched again. Batches often have 1 MB.
+                // Fit several batches of 1 MB, because the partial batch at the end of a response is fetched again.
                 ("max.partition.fetch.bytes", "4194304"),
                 ("fetch.queue.backoff.ms", "5"),
             ],
@@ -39,12 +39,13 @@ impl Reach {
     }
 }
 
-/// Where the last read of each partition has ended, and how many before it continued each other.
+/// For each partition, where the last read ended, and how many consecutive reads led there.
 #[derive(Debug, Default)]
 pub(super) struct Streaks(HashMap<Partition, (Offset, u32)>);
 
 impl Streaks {
-    /// Each want is paired with the end of its partition, beyond which nothing can be fetched in vain.
+    /// Chooses the reach of a read. Each want comes with the end offset of its partition, because fetching ahead wastes
+    /// nothing if the read goes up to the end.
     pub(super) fn reach(&self, wants: &[(Want, Offset)]) -> Reach {
         let [(want, end)] = wants else { return Reach::Ahead };
         let is_few =

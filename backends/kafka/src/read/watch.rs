@@ -15,9 +15,10 @@ use crate::support::spawn;
 
 /// How long the thread keeps running without waiters.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// The limits of the pause between queries. Between them, it is a tenth of the time since the last change.
+/// The shortest and the longest pause between queries. The pause is a tenth of the time since an end last changed.
 const PAUSE: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(250)];
-/// After a failure, each partition gets this long by itself, so that one without a leader hides no other.
+/// The timeout for querying one partition. After a failure each is queried separately, so that a partition without a
+/// leader does not hide the new records of the others.
 const ALONE_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Watch {
@@ -55,7 +56,7 @@ impl Watch {
             let partitions: Vec<_> = (0..ends.partitions() as u32).map(Partition::new).collect();
             match self.query(&partitions, self.timeout) {
                 Ok(()) => failure = None,
-                // The broker may have refused only one login.
+                // Give up only at the second such error in a row: the broker may have refused just one login.
                 Err(error) if !error.is_retryable() && failure == Some(error.kind()) => {
                     return Err(error);
                 }

@@ -17,7 +17,7 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 const SCALES: [usize; 2] = [1, 10];
 
-/// A topic and its park topic behind the meter. Records are sent past it.
+/// A topic and its park topic, which consumers reach through the meter. The test's own sends bypass it.
 struct Rig {
     meter: Meter,
     direct: Site,

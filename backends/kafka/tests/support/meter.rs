@@ -17,12 +17,12 @@ pub(crate) struct Meter {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    /// Of all responses.
+    /// The total size of the responses.
     pub(crate) bytes: usize,
     pub(crate) requests: usize,
     pub(crate) appends: usize,
     pub(crate) commits: usize,
-    /// Those that were opened.
+    /// How many connections were opened.
     pub(crate) connections: usize,
 }
 

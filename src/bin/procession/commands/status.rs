@@ -31,7 +31,7 @@ pub(crate) struct Args {
 /// A line of JSON. `subscription` and `lag` are `null` if the log has no subscriptions.
 #[derive(Debug, Serialize)]
 struct Row<'a> {
-    /// With a list of topics.
+    /// Set only if the command was given several topics.
     #[serde(skip_serializing_if = "Option::is_none")]
     log_name: Option<String>,
     subscription: Option<&'a str>,

@@ -1,4 +1,4 @@
-//! Reads the login in `sasl.jaas.config`. No error repeats a value.
+//! Reads the login in `sasl.jaas.config`. Errors never quote a value, which may be a password.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ pub(super) enum Login {
         user: String,
         password: String,
     },
-    /// With its SASL extensions.
+    /// An OAuth login, with its SASL extensions.
     Token(BTreeMap<String, String>),
 }
 

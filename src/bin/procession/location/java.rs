@@ -14,7 +14,7 @@ const RENAMED: [(&str, &str); 4] = [
     ("send.buffer.bytes", "socket.send.buffer.bytes"),
     ("receive.buffer.bytes", "socket.receive.buffer.bytes"),
 ];
-/// How the names start that affect neither security nor which records are read.
+/// Prefixes of the properties that are ignored, because they affect neither security nor which records are read.
 const UNUSED: &[&str] = &[
     // Serializers and schema registries.
     "key.",
@@ -61,10 +61,10 @@ const UNUSED: &[&str] = &[
     "sasl.login.refresh.",
     "sasl.login.retry.",
     "socket.connection.setup.timeout.max.ms",
-    // The trust store itself is used or refused.
+    // Only the password is ignored. The trust store's other properties are converted or refused.
     "ssl.truststore.password",
 ];
-/// How the names start that say how Java gets a token.
+/// Prefixes of the properties that tell a Java client how to get an OAuth token.
 const OF_TOKENS: [&str; 3] = ["sasl.login.", "sasl.client.callback.", "sasl.oauthbearer."];
 /// librdkafka has no setting for the TLS version, but versions before 1.2 have none of these ciphers.
 const TLS_1_2_CIPHERS: &str = "ECDHE+AESGCM:ECDHE+CHACHA20:DHE+AESGCM";
@@ -86,7 +86,7 @@ pub(super) struct Converted {
 }
 
 impl Converted {
-    /// In lower case.
+    /// The last value of a property, in lower case.
     pub(super) fn get(&self, name: &str) -> Option<String> {
         last(&self.properties, name)
     }
@@ -110,7 +110,7 @@ pub(super) fn convert(given: &[(String, String)], brokers: &str, client: &Client
     converter.out
 }
 
-/// For a value that the library refuses with advice for Rust.
+/// Advice for a refused property, where the library's own error would name a Rust method.
 pub(super) fn advice(name: &str) -> Option<&'static str> {
     match name.trim_start_matches("topic.") {
         "partitioner" => Some(PARTITIONER),
@@ -130,7 +130,7 @@ struct Converter<'a> {
 
 impl Converter<'_> {
     fn add(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
-        // librdkafka repeats a value that it refuses.
+        // librdkafka quotes a refused value in its error, which would print the secret.
         if sets_secret(value) && !SECRETS.iter().any(|it| name.ends_with(it))
             || value.contains("security.protocol")
         {
@@ -146,7 +146,7 @@ impl Converter<'_> {
             return Err("`config.providers` exist only in Java; write the value itself");
         }
         if let Some((_, new)) = RENAMED.iter().find(|(old, _)| *old == name) {
-            // Each client's number for the system's default.
+            // The operating system's default is -1 in Java, and 0 in librdkafka.
             self.out.set(new, if value == "-1" { "0" } else { value });
             return Ok(());
         }
@@ -187,7 +187,7 @@ impl Converter<'_> {
         }
     }
 
-    /// The URL decides which cluster is meant.
+    /// Uses the listed brokers only if they include those of the URL, which decides which cluster is meant.
     fn add_brokers(&mut self, name: &str, value: &str) {
         let listed: Vec<_> =
             value.split(',').filter_map(|it| it.trim().rsplit("://").next()).collect();

@@ -16,7 +16,8 @@ use crate::output::{info, logging};
 static CLUSTERS: Mutex<BTreeMap<String, KafkaOptions>> = Mutex::new(BTreeMap::new());
 static NAMES_PARTITIONER: AtomicBool = AtomicBool::new(false);
 
-/// Whether the properties of an open topic have chosen a partitioner. Their file may be a pipe, so it is read once.
+/// Whether the user has set the property `partitioner`. It is remembered when a topic is opened, because the properties
+/// file may be a pipe, which cannot be read again.
 pub(crate) fn names_partitioner() -> bool {
     NAMES_PARTITIONER.load(Ordering::Relaxed)
 }

@@ -113,7 +113,7 @@ pub(crate) async fn open_for_writing(
     }
 }
 
-/// For a command that reads before it writes. Reading alone refuses PostgreSQL tables that are too old.
+/// Migrates PostgreSQL tables that are too old to read. For commands that open a log read-only before they write to it.
 #[cfg_attr(
     not(feature = "postgres"),
     expect(clippy::unused_async, unused_variables, reason = "nothing else is migrated")

@@ -38,7 +38,7 @@ pub(crate) struct ClientArgs {
 }
 
 impl ClientArgs {
-    /// Whether the command may log in.
+    /// Whether any client option is given, which suggests that the cluster needs a login.
     pub(crate) const fn has_properties(&self) -> bool {
         self.properties.is_some() || self.oauth_command.is_some() || !self.set.is_empty()
     }

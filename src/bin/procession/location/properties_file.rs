@@ -8,7 +8,7 @@ use crate::text_file;
 
 const BYTES_MAX: u64 = 16 << 20;
 const SPACE: [char; 3] = [' ', '\t', '\x0c'];
-/// How the names start that only librdkafka has, and whose values may contain a backslash.
+/// Prefixes of the properties that only librdkafka has. A backslash in their values is not an escape.
 const LITERAL: [&str; 10] = [
     "sasl.username",
     "sasl.password",
@@ -21,7 +21,8 @@ const LITERAL: [&str; 10] = [
     "ssl.crl.location",
     "ssl.key.location",
 ];
-/// Both clients have these. They have escapes only beside a name that starts with one of [`JAVA_ONLY`].
+/// Properties of both Java and librdkafka. A backslash in their values is an escape only in a Java file, which is one
+/// that has a property from [`JAVA_ONLY`].
 const SHARED: [&str; 3] = ["ssl.key.password", "ssl.keystore.location", "ssl.keystore.password"];
 const JAVA_ONLY: [&str; 4] = ["sasl.jaas.", "ssl.truststore.", "ssl.keystore.type", "ssl.protocol"];
 

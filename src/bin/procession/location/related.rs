@@ -31,7 +31,8 @@ pub(crate) fn split_topics(log: &Location) -> Vec<Location> {
     topics.into_iter().map(|it| beside(log, it)).collect()
 }
 
-/// If `log` is `source` as it is displayed, but with another name, adds the password and the other hidden parameters.
+/// Copies the password and the other hidden parameters of `source` to `log`, if their displayed URLs differ only in the
+/// log's name.
 pub(crate) fn with_login_of(source: &Location, log: &Location) -> Location {
     if let Location::Postgres(PostgresUrl(url)) = log
         && let Some(name) = url.split(['?', '&']).find_map(|it| it.strip_prefix("log="))

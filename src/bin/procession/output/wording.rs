@@ -12,7 +12,7 @@ const fn remedy(remedy: Remedy) -> &'static str {
     match remedy {
         Remedy::AbandonLetters => "--abandon-letters",
         Remedy::SkipCorruption => "`procession consume --skip-corruption`",
-        // `consume` adds the one that is set.
+        // Several settings can extract the key, so `consume` appends the one that is in use.
         Remedy::OrderingKey => "the setting",
         Remedy::OrderPerKey => "`order = \"key\"`",
         Remedy::Tenants => "`tenant_separator`",

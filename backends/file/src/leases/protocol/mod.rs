@@ -29,7 +29,7 @@ const ERROR_CHARS_MAX: usize = 4096;
 const POSTPONED: &str = "procession: the worker postponed the turn";
 /// The same for a postponed tenant.
 const TENANT_POSTPONED: &str = "procession: the worker postponed the tenant";
-/// A count of 0 done records names the first record as the cause only if the error ends with this text.
+/// Appended to the error of `Failure::after_first(0)`. On the wire, a count of 0 alone means that no record was named.
 const AT_FIRST_RECORD: &str = " (at the first record of the turn)";
 /// A worker's name is truncated to this.
 pub(super) const NAME_CHARS_MAX: usize = 100;

@@ -409,7 +409,7 @@ impl PollLoop {
             if let Some(to) = self.buffers.jump(claim.partition) {
                 let mut list = TopicPartitionList::new();
                 self.add(&mut list, claim.partition, to);
-                // After a failure, the fetcher reads the range, and its records are not wanted.
+                // A failed seek is harmless: the finished range is then fetched and discarded.
                 let _ = self.client.seek(&list);
                 self.resumed.insert(claim.partition);
             }

@@ -35,7 +35,7 @@ const BATCH: Budget = Budget::new(512, 4 << 20);
 const BETWEEN_WAITS: Budget = Budget::new(512, 16 << 20);
 /// How long [`Fetching::Others`] lasts: several times `fetch.wait.max.ms`.
 const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
-/// A seek discards a fetch and waits for another, so fewer finished records are read instead.
+/// The smallest finished range that is worth a seek, which discards one fetch and waits for another.
 const JUMP_MIN: Budget = Budget::new(32 << 10, 2 << 20);
 
 #[derive(Debug, Default)]

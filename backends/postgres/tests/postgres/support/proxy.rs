@@ -22,12 +22,12 @@ struct State {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    /// Of all replies.
+    /// The total size of the replies.
     pub(crate) bytes: usize,
-    /// The round trips that are no pings.
+    /// The round trips other than pings.
     pub(crate) requests: usize,
     pub(crate) pings: usize,
-    /// Those that were opened.
+    /// How many connections were opened.
     pub(crate) connections: usize,
 }
 

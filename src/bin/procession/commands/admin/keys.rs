@@ -212,7 +212,7 @@ pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<S
         Some(format!("to drop this record: {}", server.command(&words)))
     };
     let lines = match group["state"].as_str().unwrap_or_default() {
-        // Only this record is known to be the cause. Others may fail or hang because of an outage.
+        // Suggest `skip` only for a blocked key. In the other states, an outage may be the cause, and not the record.
         "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
         "running" | "backing_off" | "postponed" | "paused" if group["key_paused"] == true => {
             vec![keyed("to end the pause", "resume")]

@@ -47,7 +47,7 @@ const OWN_KEYS: [&str; 21] = [
 pub(super) struct Config {
     #[serde(skip)]
     pub(super) settings: ConsumerSettings,
-    /// Whether those have `start`.
+    /// Whether the file sets `start`.
     #[serde(skip)]
     pub(super) has_start: bool,
     pub(super) concurrency: Option<NonZeroU16>,

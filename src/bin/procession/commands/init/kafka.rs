@@ -55,7 +55,7 @@ async fn open_source(args: &Args, brokers: &str, topic: &str) -> Result<KafkaLog
     })
 }
 
-/// The highest values among the source topics. A parked record must be as safe as it was there.
+/// The highest settings among the source topics, so that a parked record is as durable as it was in its source.
 struct Sources {
     partitions: NonZeroU32,
     replicas: u16,
@@ -199,7 +199,7 @@ impl Topic<'_> {
     }
 }
 
-/// Empty if the user may not read them, or the cluster does not tell.
+/// The topic's properties. If they cannot be read, prints a note that ends with `otherwise`, and returns none.
 fn properties(log: &KafkaLog, otherwise: &str) -> Result<HashMap<String, String>, CliError> {
     match log.topic_properties() {
         Err(error) if error.kind() != ErrorKind::Timeout => {

@@ -33,7 +33,8 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Valid on every backend. Subscriptions that get the same name can share the log.
+    /// The name of the log with this role, in characters that every backend accepts. Two subscriptions may get the same
+    /// name, and can then share the log.
     fn name_of(&self, role: Role) -> String {
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         let stem: String = self

@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::location::Location;
 use crate::output::info;
 
-/// The line of JSON.
+/// The result of `init`, as `--json` prints it.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     pub(super) config: String,
@@ -21,7 +21,7 @@ pub(super) struct Report {
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     pub(super) role: Role,
-    /// Without a password.
+    /// The log's location, without a password.
     pub(super) log: String,
     created: bool,
 }
@@ -53,7 +53,7 @@ impl Report {
         self.logs.push(Entry { role, log: log.to_string(), created });
     }
 
-    /// Takes a park log that existed already.
+    /// Checks that an existing log with the park log's name holds letters, and not other records.
     pub(super) async fn check_content(&mut self, at: &Location, log: &impl Log) {
         match holds_letters(log).await {
             Ok(true) => {}

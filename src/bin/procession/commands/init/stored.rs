@@ -12,7 +12,7 @@ use crate::location::{Location, Readable, beside};
 use crate::output::info;
 use crate::output::names::shell_word;
 
-/// For the finished records of the park log. It keeps the others.
+/// The retention of the park log. Unfinished letters are kept whatever their age.
 const RETAIN_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) async fn set_up(args: &Args, report: &mut Report) -> Result<(), CliError> {
@@ -62,7 +62,7 @@ pub(super) async fn set_up(args: &Args, report: &mut Report) -> Result<(), CliEr
     Ok(())
 }
 
-/// Returns whether the log was missing. `park_bytes` is the record size of a park log.
+/// Creates the log if it is missing, and returns whether it was. For a park log, `park_bytes` is its record size limit.
 async fn create(at: &Location, park_bytes: Option<usize>) -> Result<bool, Error> {
     match at {
         Location::File(path) => {
@@ -85,7 +85,7 @@ async fn create(at: &Location, park_bytes: Option<usize>) -> Result<bool, Error>
                 .map_or_else(options, |it| options().record_bytes_max(it).retain_for(RETAIN_FOR));
             AnyLog::from(options.await?).close().await?;
         }
-        // Opening it names the feature that this build lacks.
+        // This build lacks the backend. Opening the log then fails with the name of the missing feature.
         _ => return Ok(false),
     }
     Ok(true)

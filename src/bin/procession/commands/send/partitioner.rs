@@ -29,7 +29,7 @@ const KNOWN: [(&str, &dyn Router); 3] = [
 /// The topic has records in other partitions than this command chooses.
 pub(super) struct Mismatch {
     pub(super) message: String,
-    /// The sampled keys, if the default partitioner is certainly the wrong one.
+    /// The keys that `send` refuses: those in the sample if the default partitioner is certainly wrong, otherwise none.
     refused: HashSet<GroupKey>,
 }
 
@@ -144,7 +144,7 @@ impl Sample {
             .count()
     }
 
-    /// The partitioner that fits best, if it fits clearly better.
+    /// The known partitioner that best explains the sample, if it does so clearly better than `own`.
     fn better_than(&self, own: &dyn Router) -> Option<(&'static str, &'static dyn Router)> {
         let best = KNOWN.into_iter().min_by_key(|(_, it)| self.misses(*it));
         best.filter(|(_, it)| 2 * self.misses(*it) < self.misses(own))

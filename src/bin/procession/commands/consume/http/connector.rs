@@ -107,7 +107,7 @@ fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
     }
 }
 
-/// rustls has no variant and no sentence for this common mistake.
+/// Explains the error for a server certificate that is marked as a CA. rustls has no readable message for it.
 fn explain(error: impl Into<BoxError>) -> BoxError {
     const MARKED_AS_CA: &str = "invalid peer certificate: the server's certificate is marked as a CA, which is the \
         default of `openssl req -x509`; create it again with `-addext basicConstraints=critical,CA:FALSE`";

@@ -34,9 +34,9 @@ pub(super) struct Crashes {
 struct Count {
     crashes: u32,
     last_at: Instant,
-    /// The service has answered another record since the last of them.
+    /// The service has answered another record since this record's last crash.
     is_passed: bool,
-    /// Only a gateway's 502 has shown the last, which may also mean that one of its upstream services is down.
+    /// The last crash was inferred from a gateway's 502, which may also mean that an upstream service is down.
     is_indirect: bool,
 }
 

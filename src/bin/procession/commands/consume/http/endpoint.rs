@@ -147,7 +147,8 @@ impl Endpoint {
         Ok(results)
     }
 
-    /// A batch counts as its first record for crashes. `Bulk` splits one that keeps getting no answer.
+    /// Sends a request. A crash during a batch counts against its first record; `Bulk` splits a batch that keeps
+    /// getting no answer.
     async fn call(
         &self,
         request: Request<Full<Bytes>>,

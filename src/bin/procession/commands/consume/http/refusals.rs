@@ -1,4 +1,4 @@
-//! Tells an endpoint that takes no batches from bad records, while no batch has succeeded.
+//! Until a batch has succeeded, decides whether a refusal means a bad record or an endpoint that takes no batches.
 //!
 //! Such an endpoint refuses every record. So after [`REFUSED_MAX`] records, the others wait as in an outage, until a
 //! probe succeeds or [`PATIENCE`] has passed.
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const REFUSED_MAX: usize = 10;
-/// As long as the records of a degraded service wait.
+/// How long refused records wait. It matches the extra retries that the consumer gives a degraded service.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Default)]

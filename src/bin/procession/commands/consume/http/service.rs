@@ -54,7 +54,8 @@ impl Service {
         }
     }
 
-    /// Finds out whether a broken connection was a crash. The next request may come only after the service's restart.
+    /// Connects at once to find out whether a broken connection was a crash. By the next request, the service may have
+    /// restarted.
     pub(super) fn check_connection(self: &Arc<Self>) {
         if self.is_checking.swap(true, SeqCst) {
             return;
