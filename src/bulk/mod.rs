@@ -23,7 +23,7 @@ use self::queue::Limits;
 /// The default concurrency is this many full bulks.
 const CALLS: usize = 8;
 const LINGER: Duration = Duration::from_millis(5);
-/// Keeps the default concurrency finite for bulks that only their bytes limit.
+/// Caps the default concurrency, which would be huge if bulks are limited only by their bytes.
 const CONCURRENCY_MAX: usize = 1 << 24;
 
 /// Runs a handler that takes the turns of many keys at once, such as a multi-row insert.
@@ -60,7 +60,7 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 pub struct Bulk {
     limits: Limits,
     size_of: SizeOf,
-    /// What warnings call the limit in bytes.
+    /// The name of the byte limit in warnings, which differs between Rust and the CLI.
     bytes_setting: &'static str,
 }
 

@@ -14,7 +14,7 @@ use procession_core::GroupKey;
 
 use super::CALLS;
 
-/// The first round then has as many turns as HTTP push runs without batches.
+/// The size of the first calls. Eight such calls have 64 turns, the concurrency of HTTP push without batches.
 const FIRST_TURNS: usize = 8;
 
 pub(super) struct Ramp {
@@ -59,7 +59,7 @@ impl Ramp {
         self.turns_max =
             self.turns_max.saturating_add(turns / CALLS).max(per_timeout as usize / (2 * CALLS));
         let name = tenant.cloned().unwrap_or_default();
-        // The few turns that are left of a bulk can pass a quota that refuses all other calls.
+        // Ignore the success of a much smaller call: it may fit a quota that still refuses calls of the usual size.
         let Some(refused) = self.refused.get_mut(&name).filter(|it| 2 * turns >= it.largest) else {
             return;
         };

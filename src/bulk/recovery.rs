@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use procession_core::{Class, Failure, Offset, Turn};
 
-/// The first probe may itself be the bad record.
+/// How many single turns test the sink after a failed call. One is too few, because it may be the bad record.
 pub(super) const PROBES: u8 = 2;
 /// How long a bulk waits after its probes have failed.
 const BACK_OFF: Duration = Duration::from_millis(500);
-/// A handler that miscounts its results has probably written the records.
+/// The wait after a wrong number of results. It is long, because each call has probably written the records.
 const BUG_BACK_OFF: Duration = Duration::from_secs(30);
-/// Each step of that search costs a timeout or a crash.
+/// Into how many parts a bulk is split after a timeout or a crash. Halving would take more of those costly steps.
 const SLOW_SEARCH_PARTS: usize = 10;
 /// The most keys with a history. A forgotten key joins a full bulk again.
 const KEYS_MAX: usize = 200_000;
@@ -42,9 +42,9 @@ pub(super) enum Recovery {
 /// What has happened in the earlier calls of a key's unfinished records.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// The size of its part, if its bulk was split.
+    /// The most turns in the key's next call, if its bulk was split.
     pub(super) turns_max: Option<usize>,
-    /// It has failed by itself, so it shares calls only with other retries.
+    /// The key has failed by itself, so it shares calls only with other retries.
     pub(super) has_failed: bool,
     pub(super) was_delayed: bool,
     pub(super) was_unanswered: bool,
@@ -78,7 +78,7 @@ impl Recovery {
 }
 
 impl History {
-    /// Another turn joins the call.
+    /// Merges the history of another turn that joins the call.
     pub(super) const fn add(&mut self, other: Self) {
         self.was_delayed |= other.was_delayed;
         self.was_unanswered |= other.was_unanswered;
