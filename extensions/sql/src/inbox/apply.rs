@@ -202,7 +202,7 @@ impl<DB: Database> Applier<DB> {
             let one = self.transact(turn, clock, slice::from_ref(stored), handler);
             let result = match AssertUnwindSafe(one).catch_unwind().await {
                 Ok(result) => result,
-                // A panic does not say which record of a batch caused it, so a batch fails as a whole.
+                // In a batch, turn the panic into a failure, so that `after_first` can name its record.
                 Err(panic) if turn.records().len() == 1 => resume_unwind(panic),
                 Err(panic) => Err(Failure::panic(&*panic)),
             };

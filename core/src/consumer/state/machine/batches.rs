@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// The scope whose turns are shortened. Unless the order is per key, a batch mixes keys, so it is the partition.
+    /// The scope whose turns are shortened. It has no key under an order per partition, where a batch mixes keys.
     fn batch_scope(&self, partition: PartitionId, key: Option<GroupKey>) -> Scope {
         Scope { partition, key: key.filter(|_| self.ordering() == Order::PerGroup) }
     }
