@@ -41,7 +41,7 @@ impl Chains {
         let left = max.saturating_sub(live.cursors.indexes().len()) as u64;
         let room = |stuck: u64| {
             let pool = self.claims.pool();
-            left.min(pool.isolation_room(live.record_bytes(), self.usage(), || stuck)) as usize
+            left.min(pool.isolation_room(live.record_bytes(), self.usage(), stuck)) as usize
         };
         // Counting the stuck groups walks every isolated group, so do it only if their number matters.
         if room(0) == room(u64::MAX) {
@@ -63,7 +63,7 @@ impl Chains {
     /// The same for stuck groups, without a size limit of the progress.
     pub(super) fn cursors_left(&self, live: &LiveClaim) -> usize {
         let in_budget =
-            self.claims.pool().isolation_room(live.record_bytes(), self.usage(), || u64::MAX);
+            self.claims.pool().isolation_room(live.record_bytes(), self.usage(), u64::MAX);
         self.isolated_max.saturating_sub(live.cursors.indexes().len()).min(in_budget as usize)
     }
 

@@ -156,19 +156,14 @@ impl Pool {
 
     /// How many more groups can be isolated. One that runs needs room for its records of `record_bytes` each, and for
     /// its batches. Those that are `stuck`, isolated or not yet, need only an entry.
-    pub(crate) fn isolation_room(
-        &self,
-        record_bytes: u64,
-        member: Usage,
-        stuck: impl FnOnce() -> u64,
-    ) -> u64 {
-        let stuck = || stuck().saturating_add(self.tenants * TENANT_GROUPS_MIN);
+    pub(crate) fn isolation_room(&self, record_bytes: u64, member: Usage, stuck: u64) -> u64 {
+        let stuck = stuck.saturating_add(self.tenants * TENANT_GROUPS_MIN);
         self.free_parts(record_bytes, member, stuck).max(CURSORS_MIN.saturating_sub(self.isolated))
     }
 
     /// The same for tenants. While workers are idle, those that fill a window are stuck.
     pub(crate) fn tenant_room(&self, record_bytes: u64, member: Usage, is_busy: bool) -> usize {
-        let stuck = || if is_busy { self.isolated } else { u64::MAX };
+        let stuck = if is_busy { self.isolated } else { u64::MAX };
         let room = self.free_parts(record_bytes, member, stuck) / TENANT_GROUPS_MIN;
         room.max(CURSORS_MIN.saturating_sub(self.tenants)) as usize
     }
@@ -214,7 +209,7 @@ impl Pool {
         self.isolated + self.tenants * TENANT_GROUPS
     }
 
-    fn free_parts(&self, record_bytes: u64, member: Usage, stuck: impl FnOnce() -> u64) -> u64 {
+    fn free_parts(&self, record_bytes: u64, member: Usage, stuck: u64) -> u64 {
         // Without batches one record is enough, and such groups may take three quarters of the records.
         let most = NEVER_ISOLATED.rest_of(self.budget.records).min(ISOLATED_MAX);
         let (records, group) = match self.turn_records_max {
@@ -226,7 +221,7 @@ impl Pool {
         let mut parts = (records / group).min(in_bytes);
         // The member is oversized if stuck groups cannot be evicted.
         if parts < most && !member.is_oversized() {
-            parts = parts.saturating_add(stuck());
+            parts = parts.saturating_add(stuck);
         }
         parts.min(most).saturating_sub(self.isolated + self.tenants * TENANT_GROUPS_MIN)
     }
@@ -296,7 +291,7 @@ mod tests {
             [1, 500, 5_000].map(|bytes| pool.isolation_room(
                 bytes,
                 Usage { held: 0, room: 100_000 },
-                || 0
+                0
             )),
             [49_950, 50, 0]
         );

@@ -72,11 +72,11 @@ fn neither_record_sizes_nor_batches_limit_the_number_of_stuck_groups() {
     for_each_seed(|random| {
         let pool = Pool::new(BUDGET, true, amount(random, 10) as u32);
         let bytes = amount(random, 20);
-        assert_eq!(pool.isolation_room(bytes, EMPTY, || 100_000), 75_000);
+        assert_eq!(pool.isolation_room(bytes, EMPTY, 100_000), 75_000);
         assert_eq!(pool.tenant_room(bytes, EMPTY, false), 37_500);
         // Unless they keep their payloads.
         let unevicted = Usage { held: 2 * BUDGET.bytes, ..EMPTY };
-        assert!(pool.isolation_room(bytes, unevicted, || 100_000) * bytes <= BUDGET.bytes / 2);
+        assert!(pool.isolation_room(bytes, unevicted, 100_000) * bytes <= BUDGET.bytes / 2);
     });
 }
 
