@@ -1,7 +1,7 @@
 //! Lowers the concurrency while the handler's dependency *pushes back*: calls time out, or are refused as with a 429.
 //!
-//! 1. A timeout lowers the limit to half of the turns that succeeded while the call ran: 20 successes give a limit of
-//!    10. The timeout is ignored if a later turn has succeeded, because then the record is slow and not the service.
+//! 1. A timeout lowers the limit to half of the turns that succeeded while the call ran: after 20 successes, it is
+//!    ten. The timeout is ignored if a later turn has succeeded, because then the record is slow and not the service.
 //! 2. A refusal lowers the limit to the number of turns that still run. If none runs, the service limits the rate, and
 //!    the limit becomes the number of successes since that last happened. One bulk always fits.
 //! 3. Each success raises the limit by one, which doubles it per round of calls, as in TCP slow start.
