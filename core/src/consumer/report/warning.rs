@@ -424,7 +424,7 @@ pub enum Warning {
     /// A turn has run for 30 s, and its group waits. Reported once per turn, unless the
     /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is shorter.
     ///
-    /// Remedy: If the handler hangs, skip the record, and set `turn_timeout`.
+    /// Remedy: If the handler hangs, run `procession admin retry KEY --force`, and set `turn_timeout`.
     #[non_exhaustive]
     TurnSlow {
         /// The partition.

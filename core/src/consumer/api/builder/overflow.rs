@@ -26,7 +26,7 @@ impl ConsumerBuilder {
     /// | The log has lost the progress, or the next owner lacks this setting | [`Warning::IsolationDiscarded`](crate::Warning::IsolationDiscarded). Records repeat in order from the committed offset, as after a [seek](crate::SeekRequest) to it |
     /// | The same, under [`exactly_once`](Self::exactly_once) or with that offset before a resize | The consumer stops with [`Mismatch`](crate::ErrorKind::Mismatch) until a seek accepts the repeats. Under `exactly_once`, limited retention is reported at the start as [`Warning::OverflowRetention`](crate::Warning::OverflowRetention) |
     /// | The log is unavailable | Turns continue. Commits and claims that need the log are retried and reported. A handoff does not wait for it to return, and repeats the work since the last commit |
-    /// | A [skip](crate::SkipRequest) while the progress is in the log | Refused. Seek to the committed offset first |
+    /// | A [skip](crate::SkipRequest) while the progress is in the log | Refused. Use [`Handle::skip`](crate::Handle::skip), or seek to the committed offset first |
     ///
     /// [`build`](Self::build) refuses a source or dead-letter log of the subscription, a compacted log, one that does
     /// not accept records of 32 KiB, and a size limit below 128 bytes plus 128 for each dead-letter log.

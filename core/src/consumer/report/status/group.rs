@@ -105,7 +105,7 @@ pub enum GroupCondition {
     Ready,
     /// Its turn is running.
     ///
-    /// Remedy: If the handler hangs, skip the record, and set `turn_timeout`.
+    /// Remedy: If the handler hangs, run `procession admin retry KEY --force`, and set `turn_timeout`.
     Running,
     /// Its head has failed, and waits to be retried.
     ///
