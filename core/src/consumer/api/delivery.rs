@@ -62,7 +62,8 @@ use crate::observe::TurnEnd;
 /// again, on this member or another. That can happen at any rebalance, so do not end the loop with `?`.
 #[must_use = "a delivery that is dropped without a verdict is delivered again"]
 pub struct Delivery {
-    turn: Turn,
+    /// Boxed, because stream combinators and the future of `run` move a delivery about ten times.
+    turn: Box<Turn>,
     span: Option<Box<Span>>,
     engine: Arc<Engine>,
     judged: bool,
@@ -82,7 +83,15 @@ impl Delivery {
         observe(&engine.config, turn.claim(), |events| events.began(&Running::of(&turn)));
         let since =
             engine.options().turn_timeout.and_then(|_| engine.watch(None, &Running::of(&turn)));
-        Self { turn, span, engine, judged: false, counted: true, since, cancellations }
+        Self {
+            turn: Box::new(turn),
+            span,
+            engine,
+            judged: false,
+            counted: true,
+            since,
+            cancellations,
+        }
     }
 
     /// The turn, with its records, group, attempt and epoch. Also available through `Deref`.

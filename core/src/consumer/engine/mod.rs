@@ -60,7 +60,8 @@ pub(crate) struct Engine {
     pub(crate) control_requests: AtomicU64,
     /// Held during a load. It has the number of requests that loads have served.
     pub(crate) control_loads: futures::lock::Mutex<u64>,
-    state: Mutex<State>,
+    /// The effects are empty between changes. Most changes have none, and need not create and drop them.
+    state: Mutex<(State, Effects)>,
     sources: Mutex<Sources>,
     workers: OnceLock<Box<[WorkerWaker]>>,
     /// Wakes the membership when the byte budget allows more records.
@@ -116,7 +117,7 @@ impl Engine {
         let delay = delay.map(|by| Delay::new(by, (runtime.now(), runtime.wall().into())));
         let state = State::new(Arc::clone(&config), executor, runtime.process(), signal);
         Self {
-            state: Mutex::new(state.with_delay(delay)),
+            state: Mutex::new((state.with_delay(delay), Effects::default())),
             loaders: config.dead_letter_logs.iter().cloned().map(Loader::new).collect(),
             config,
             runtime,
@@ -149,19 +150,20 @@ impl Engine {
 
     /// Reads the state, or makes a change that has no effects.
     pub(crate) fn locked<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
-        access(&mut lock(&self.state))
+        access(&mut lock(&self.state).0)
     }
 
     /// Changes the state, then runs the effects outside the lock.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State, &mut Effects) -> T) -> T {
-        let mut effects = Effects::default();
-        let mut state = lock(&self.state);
-        let result = change(&mut state, &mut effects);
-        self.unlock(state, &mut effects);
+        let mut guard = lock(&self.state);
+        let (state, effects) = &mut *guard;
+        let result = change(state, effects);
+        self.unlock(guard);
         result
     }
 
-    fn unlock(&self, mut state: MutexGuard<'_, State>, effects: &mut Effects) {
+    fn unlock(&self, mut guard: MutexGuard<'_, (State, Effects)>) {
+        let (state, effects) = &mut *guard;
         state.after_change(effects);
         if state.lifecycle().stop_reason().is_some() {
             self.stopping.store(true, Ordering::SeqCst);
@@ -169,15 +171,16 @@ impl Engine {
         effects.wake_workers = effects.wake_workers
             && self.workers().iter().any(|worker| worker.idle.load(Ordering::SeqCst));
         if !effects.is_empty() {
-            self.unlock_with_effects(state, std::mem::take(effects));
+            self.unlock_with_effects(guard);
         }
     }
 
     #[inline(never)]
-    fn unlock_with_effects(&self, state: MutexGuard<'_, State>, mut effects: Effects) {
+    fn unlock_with_effects(&self, mut guard: MutexGuard<'_, (State, Effects)>) {
+        let mut effects = std::mem::take(&mut guard.1);
         // Queued under the lock, so that hooks run in the order of the changes.
         let has_hook = effects.hook.take().map(|call| self.hooks.push(call)).is_some();
-        drop(state);
+        drop(guard);
         if has_hook {
             // Before the first record arrives, and before another member gets the partition.
             self.run_hooks();

@@ -43,8 +43,8 @@ impl Effects {
         let Self {
             hook,
             seat,
-            starts: _,
-            credits: _,
+            starts,
+            credits,
             wake_reader,
             warnings,
             circuits_closed,
@@ -56,6 +56,8 @@ impl Effects {
         !(*wake_reader | *wake_workers | *wake_driver)
             && hook.is_none()
             && seat.is_none()
+            && starts.is_empty()
+            && credits.is_empty()
             && warnings.is_empty()
             && circuits_closed.is_empty()
             && drained.is_empty()

@@ -38,6 +38,7 @@ mod split_sampler;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
+mod turn_map;
 mod waits;
 mod windows;
 

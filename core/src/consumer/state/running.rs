@@ -1,10 +1,10 @@
 //! Tracks the turns that handlers have, so that one that hangs can be named.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use super::dependency::{Call, Stamp};
+use super::turn_map::TurnMap;
 use crate::consumer::report::{GroupCondition, Warning};
 use crate::executor::{Scope, Turn, TurnId};
 use crate::runtime::later;
@@ -16,12 +16,9 @@ pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(30);
 /// The most turns that one message names.
 const NAMED_MAX: usize = 5;
 
-/// A map whose keys are numbers that the consumer has assigned.
-pub(super) type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
-
 #[derive(Default)]
 pub(crate) struct RunningTurns {
-    turns: IdMap<TurnId, Started>,
+    turns: TurnMap<Started>,
     /// The driver has a timer for the oldest turn that was not reported.
     is_armed: bool,
     last_start: Option<Instant>,
@@ -80,7 +77,7 @@ impl RunningTurns {
     /// These turns share a call from now on. Returns true if the driver must set its timer.
     pub(super) fn begin_call(&mut self, turns: &[Turn], successes: [u32; 2], now: Instant) -> bool {
         for turn in turns {
-            if let Some(it) = self.turns.get_mut(&turn.id()) {
+            if let Some(it) = self.turns.get_mut(turn.id()) {
                 (it.since, it.call_turns, it.stamp.successes) =
                     (now, turns.len() as u32, successes);
             }
@@ -112,7 +109,7 @@ impl RunningTurns {
 
     /// Whether the turn has started while the dependency was down.
     pub(super) fn is_probe(&self, id: TurnId) -> bool {
-        self.turns.get(&id).is_some_and(|it| it.stamp.was_down)
+        self.turns.get(id).is_some_and(|it| it.stamp.was_down)
     }
 
     /// Notes whether a worker has asked in vain for turns that are ready.
@@ -130,12 +127,13 @@ impl RunningTurns {
     }
 
     #[inline]
-    pub(super) fn ended(&mut self, id: TurnId) -> Option<Started> {
-        self.turns.remove(&id)
+    pub(super) fn ended(&mut self, id: TurnId) {
+        self.turns.remove(id);
     }
 
+    #[inline]
     pub(super) fn get_mut(&mut self, id: TurnId) -> Option<&mut Started> {
-        self.turns.get_mut(&id)
+        self.turns.get_mut(id)
     }
 
     /// The earliest start of the running turns, except for this one.
@@ -144,7 +142,7 @@ impl RunningTurns {
     }
 
     #[inline]
-    pub(super) fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.turns.len()
     }
 
@@ -160,13 +158,13 @@ impl RunningTurns {
 
     /// Whether the turn has that mark, and still runs.
     pub(crate) fn is_cancelled(&self, id: TurnId) -> bool {
-        self.turns.get(&id).is_some_and(|turn| turn.is_cancelled)
+        self.turns.get(id).is_some_and(|turn| turn.is_cancelled)
     }
 
     /// Returns a warning for each turn that has become slow, oldest first, and when to check again. After `None`, the
     /// next turn wakes the driver.
     pub(crate) fn check(&mut self, now: Instant) -> (Vec<Warning>, Option<Instant>) {
-        let (mut slow, young): (Vec<_>, Vec<_>) = (self.turns.values_mut())
+        let (mut slow, young): (Vec<_>, Vec<_>) = (self.turns.iter_mut().map(|(_, turn)| turn))
             .filter(|turn| !turn.is_reported && turn.call_turns > 0)
             .partition(|turn| later(turn.since, SLOW_AFTER) <= now);
         let next = young.iter().map(|turn| later(turn.since, SLOW_AFTER)).min();
@@ -236,28 +234,5 @@ impl Started {
         let Self { partition, offset, since, .. } = *self;
         let for_how_long = now.saturating_duration_since(since);
         Warning::TurnSlow { partition, offset, group: self.group.clone(), for_how_long }
-    }
-}
-
-/// The executor chooses the ids, so they need no protection against collisions. SipHash would cost more than the rest
-/// of the table.
-#[derive(Default)]
-pub(super) struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
-    }
-
-    fn write_u32(&mut self, number: u32) {
-        self.write_u64(number.into());
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }

@@ -5,7 +5,6 @@ mod timeout;
 
 use std::fmt;
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,6 +26,8 @@ use crate::failure::BoxError;
 const POLLS_MAX: usize = 512;
 /// The most turns taken under one lock, so that several workers share them fairly.
 const TAKE_MAX: usize = 64;
+/// For each this many running turns, one may end before the worker takes new turns.
+const TURNS_PER_FREE_SLOT: usize = 256;
 /// A poll that takes longer blocks the thread. The worker then takes one turn at a time, and yields in
 /// between so that commits and a shutdown can run.
 const BLOCKING: Duration = Duration::from_millis(1);
@@ -106,8 +107,7 @@ where
                 return Poll::Ready(());
             }
             self.drop_expired();
-            // One woken turn at a time, so that a slot is refilled before the next turn is polled.
-            let mut moved = usize::from(self.poll_woken());
+            let mut moved = self.poll_woken();
             let overdue = std::mem::take(&mut self.overdue);
             if moved == 0 || overdue || !self.ended.is_empty() {
                 self.exchange();
@@ -151,11 +151,22 @@ where
         blocked
     }
 
-    /// Whether there was a woken turn to poll.
-    fn poll_woken(&mut self) -> bool {
-        let Some(slot) = self.slab.next_woken() else { return false };
-        self.poll_slot(slot);
-        true
+    /// Polls woken turns, and returns how many. It is usually one, so that a free slot is refilled at once. Among
+    /// thousands of turns, as under a bulk handler, a few free slots cost less than taking the lock for each.
+    fn poll_woken(&mut self) -> usize {
+        let polls_max = (self.slab.taken() / TURNS_PER_FREE_SLOT).clamp(1, self.take);
+        let mut polls = 0;
+        while let Some(slot) = self.slab.next_woken() {
+            self.poll_slot(slot);
+            polls += 1;
+            let may_be_cancelled = || {
+                self.engine.cancellations() != self.cancellations_seen || self.engine.is_closed()
+            };
+            if polls == polls_max || may_be_cancelled() {
+                break;
+            }
+        }
+        polls
     }
 
     fn exchange(&mut self) {
@@ -179,11 +190,7 @@ where
             observe(&self.engine.config, running.claim, |events| events.began(&running));
             let begun = self.before_first_poll(&running);
             let entered = running.enter();
-            let made = catch_unwind(AssertUnwindSafe(|| (self.handler)(turn)));
-            let ended = match made {
-                Ok(future) => self.slab.start(future, running),
-                Err(panic) => Some((running, Err(panic))),
-            };
+            let ended = self.slab.start(|| (self.handler)(turn), running);
             drop(entered);
             self.after_first_poll(begun, ended.is_none());
             if let Some((running, output)) = ended {

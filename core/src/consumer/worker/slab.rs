@@ -128,13 +128,22 @@ impl<F, L> FutureSlab<F, L> {
 }
 
 impl<F: Future, L> FutureSlab<F, L> {
-    /// Puts a future into a free slot and polls it once.
+    /// Creates a future in a free slot and polls it once.
     ///
     /// # Panics
     /// If no slot is free.
-    pub(crate) fn start(&mut self, future: F, label: L) -> Option<Finished<L, F::Output>> {
+    #[inline]
+    pub(crate) fn start(
+        &mut self,
+        create: impl FnOnce() -> F,
+        label: L,
+    ) -> Option<Finished<L, F::Output>> {
         let index = self.free.pop().unwrap_or_else(|| self.allocate());
-        self.slots[index as usize].future.set(Some(future));
+        let future = &mut self.slots[index as usize].future;
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| future.set(Some(create())))) {
+            self.free.push(index);
+            return Some((label, Err(panic)));
+        }
         // A future that completes at once never needs its label stored.
         if let Some(output) = self.poll_future(index) {
             return Some((label, output));

@@ -34,6 +34,12 @@ impl Chains {
         let records = it.len.min(records_max);
         match self.claims.live(it.slot) {
             Some(live) if live.ranges_worst() + records as usize > live.limit.ranges_safe() => {
+                if live
+                    .limit
+                    .surely_fits(live.ranges_worst() + records as usize, live.window.span())
+                {
+                    return records;
+                }
                 let mut records = records;
                 let fits =
                     |records| live.limit.fits(live.ranges_worst() + records, live.window.span());

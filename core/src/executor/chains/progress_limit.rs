@@ -117,6 +117,30 @@ impl ProgressLimit {
 
     /// Whether this many ranges fit within `span` offsets of the watermark.
     pub(super) const fn fits(&self, ranges: usize, span: u64) -> bool {
-        ranges <= self.ranges_safe || Progress::bytes_max(ranges, span) <= self.bytes
+        self.surely_fits(ranges, span) || Progress::bytes_max(ranges, span) <= self.bytes
+    }
+
+    /// A quick test that implies [`fits`](Self::fits). A range has two varints, and each byte after the first of a
+    /// varint stands for at least 127 offsets of the span.
+    #[inline]
+    pub(super) const fn surely_fits(&self, ranges: usize, span: u64) -> bool {
+        ranges <= self.ranges_safe
+            || (HEAD_BYTES + 2 * ranges) as u64 + span / 127 <= self.bytes as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quick_test_accepts_only_what_fits() {
+        let (limit, mut random) = (ProgressLimit::new(3000, 0), fastrand::Rng::with_seed(1));
+        assert!(limit.surely_fits(1000, 100_000), "the turns of a bulk handler");
+        for _ in 0..10_000 {
+            let (ranges, span) = (random.usize(..2000), random.u64(..) >> random.u32(..64));
+            let fits = Progress::bytes_max(ranges, span) <= limit.bytes;
+            assert_eq!(limit.fits(ranges, span), fits, "{ranges} ranges in {span} offsets");
+        }
     }
 }

@@ -75,7 +75,7 @@ impl Delivery {
         if watch.is_cancelled() {
             return Err(Interrupted::Cancelled);
         }
-        let work = async move { handler(self.turn.clone()).await };
+        let work = async move { handler(Turn::clone(&self.turn)).await };
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind().instrument(self.span()));
         let work = poll_fn(|cx| self.engine.poll_handler(|| work.as_mut().poll(cx)));
         match select(work, poll_fn(|cx| watch.poll(cx))).await {

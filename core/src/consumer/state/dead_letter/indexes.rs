@@ -8,7 +8,7 @@ use super::{
     Backlog, DeadLetterState, DivertWrite, Origin, OwnedIndex, Queues, Scans, Unread, index_id,
     log_of, scopes,
 };
-use crate::consumer::state::running::IdMap;
+use crate::consumer::state::turn_map::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;

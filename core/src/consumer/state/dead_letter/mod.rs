@@ -36,7 +36,7 @@ use std::time::Instant;
 use self::queues::Queues;
 use self::scans::Scans;
 use self::summaries::Backlog;
-use super::running::IdMap;
+use super::turn_map::IdMap;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::sorted_map::SortedMap;

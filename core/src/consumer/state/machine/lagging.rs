@@ -55,7 +55,8 @@ impl State {
     pub(super) fn report_lag(&mut self, effects: &mut Effects) {
         let Some(executor) = self.executor.extended_mut() else { return };
         effects.wake_driver |= executor.take_backlog_wanted();
-        for event in executor.take_lag_events().into_iter().flatten() {
+        let Some(events) = executor.take_lag_events() else { return };
+        for event in events {
             let warning = self.count_lag_event(event);
             effects.warnings.push(warning);
             self.commits.mark_dirty();

@@ -71,7 +71,7 @@ impl State {
                 }
             }
         }
-        let Some(mut turn) = self.running.ended(ended.id) else { return };
+        let Some(turn) = self.running.get_mut(ended.id) else { return };
         let needs_tenant = self.dependency.has_breaker() || self.no_success.has_waits();
         let executor = self.executor.extended().filter(|_| needs_tenant);
         let tenant = executor.and_then(|it| it.tenant_of_turn(ended.id));
@@ -95,6 +95,7 @@ impl State {
             self.dependency.ended(&mut call, now);
             self.update_caps(tenant.cloned(), now);
         }
+        self.running.ended(ended.id);
     }
 
     /// Passes this tenant's lowered concurrency to the executor, and lifts the limits of tenants that were pruned.
