@@ -66,16 +66,17 @@ fn sequential_reads_do_not_fetch_their_records_again() {
 fn a_read_returns_records_that_were_appended_after_its_fetch_reached_the_end() {
     let cluster = Cluster::new(1);
     let log = Site::mocked(&cluster, "appended", 1).log();
-    append(&log, 0, 0..2, 10);
-    let mut wants = [want(0, 0, 1)];
+    append(&log, 0, 0..21, 10);
+    // The fetch of a smaller read would end with that read.
+    let mut wants = [want(0, 0, 20)];
     read(&log, &mut wants).unwrap();
     while !cluster.is_read_within(Duration::from_millis(100)) {
-        wants = [want(0, 0, 1)];
+        wants = [want(0, 0, 20)];
         read(&log, &mut wants).unwrap();
     }
-    append(&log, 0, 2..4, 10);
-    assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(4)]);
-    while wants[0].from.get() < 4 {
+    append(&log, 0, 21..23, 10);
+    assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(23)]);
+    while wants[0].from.get() < 23 {
         read(&log, &mut wants).unwrap();
     }
 }
