@@ -16,6 +16,10 @@ mod text_file;
 
 use std::process::ExitCode;
 
+#[cfg(feature = "cli-mimalloc")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     stop::exit_on_signal_as_init();
     output::wording::install();
