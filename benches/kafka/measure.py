@@ -23,21 +23,21 @@ sys.path.insert(0, os.path.dirname(HERE))
 from runner.machine import Watch, process_cpu
 
 
-def binary(package, name):
-    """A Rust program: from the folder in PCBENCH_BIN, or else from its package's build."""
-    return os.path.join(os.environ.get("PCBENCH_BIN") or os.path.join(HERE, package, "target", "release"), name)
+def binary(name):
+    """A Rust program: from the folder in PCBENCH_BIN, or else as benches/run has built it."""
+    return os.path.join(os.environ.get("PCBENCH_BIN") or os.path.join(HERE, "..", "target", "bin"), name)
 
 
-RUST = [binary("rust", "pcbench")]
+RUST = [binary("pcbench")]
 JAVA = ["java", *shlex.split(os.environ.get("PCBENCH_JAVA_OPTS", "-Xmx2g")), "-cp",
         os.path.join(HERE, "java", "target", "classes") + ":" + os.path.join(HERE, "java", "libs", "*"), "pcbench.Main"]
-OURS = [binary("procession", "kafka-arm")]
-PROSODY = [binary("prosody", "prosody-arm")]
-SINK = [binary("procession", "sink-arm")]
+OURS = [binary("kafka-arm")]
+PROSODY = [binary("prosody-arm")]
+SINK = [binary("sink-arm")]
 PUSH = [sys.executable, os.path.join(HERE, "push.py")]
 TO_AXUM = [*PUSH, shlex.join([*SINK, "endpoint"])]
 TO_EXPRESS = [*PUSH, shlex.join(["node", os.path.join(HERE, "..", "target", "express", "express.mjs")])]
-CLI = shlex.quote(binary("../..", "procession")) + " consume kafka://{brokers}/{topic} --subscription {group} --http {url}"
+CLI = shlex.quote(binary("procession")) + " consume kafka://{brokers}/{topic} --subscription {group} --http {url}"
 VERTX = shlex.join(JAVA) + " vertx --brokers {brokers} --topic {topic} --group {group} --url {url} --concurrency {concurrency}"
 EAGER = ["-X", "fetch.queue.backoff.ms=10"]  # without it librdkafka waits a second whenever its queue is full
 OUTPUT = "{output}"  # replaced by a new topic in each run

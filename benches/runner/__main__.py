@@ -1,7 +1,7 @@
 """Builds and runs the benchmarks, and regenerates their tables and CSV file.
 
-Writes benches/results.csv and the tables in benches/README.md, or for the last five cases, those of their own pages.
-Cases that are not selected keep their stored figures. A case is replaced as a whole, so that it never mixes runs.
+The main cases (*) write benches/results.csv and benches/README.md. The last five cases write their own pages, and the
+others only print their figures. A case is replaced as a whole, so that it never mixes runs.
 """
 
 import argparse
@@ -13,8 +13,8 @@ from contextlib import ExitStack
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from . import build, reports, results, tables
-from .cases import CASES, COMPARED, LONG, Case, KafkaCase
+from . import build, headlines, reports, results, tables
+from .cases import CASES, COMPARED, MAIN, Case, KafkaCase
 from .execute import Broker, Settings, measure
 from .paths import BENCHES, ROOT, TARGET
 from .reports import REPORTS, Report
@@ -37,7 +37,7 @@ def main() -> None:
 
 
 def parse_arguments() -> argparse.Namespace:
-    listing = "\n".join(f"  {case.name:20}{case.title}" for case in EVERY_CASE)
+    listing = "\n".join(f"{'*' if case.name in MAIN else ' '} {case.name:20}{case.title}" for case in EVERY_CASE)
     parser = argparse.ArgumentParser(
         prog="benches/run",
         description=__doc__,
@@ -100,7 +100,7 @@ def run(args: argparse.Namespace) -> None:
                 failed.append(case.name)
                 continue
             print(f"\n{tables.details([case], measured)}\n", flush=True)
-            if args.print_only:
+            if args.print_only or case.name not in MAIN:
                 continue
             samples = [s for s in samples if s.case != case.name]
             samples += [s for s in measured if s.contender != COMPARED]
@@ -129,7 +129,7 @@ def select(patterns: list[str], smoke: bool) -> list[Case | Report]:
     for pattern in patterns:
         if not any(fnmatchcase(case.name, pattern) for case in available):
             raise BenchmarkError(f"no case {pattern}{' with --smoke' if smoke else ''}; see --help")
-    patterns = patterns or [case.name for case in CASES if case.name not in LONG]
+    patterns = patterns or MAIN
     return [case for case in available if any(fnmatchcase(case.name, pattern) for pattern in patterns)]
 
 
@@ -141,9 +141,11 @@ class Output:
         self.page = root / "benches" / "README.md"
 
     def draw(self, samples: list[Sample]) -> None:
-        page = tables.insert((BENCHES / "README.md").read_text(encoding="utf-8"), samples)
+        compared = headlines.compute(samples)
+        page = tables.insert((BENCHES / "README.md").read_text(encoding="utf-8"), samples, compared)
         self.page.parent.mkdir(parents=True, exist_ok=True)
         self.page.write_text(page, encoding="utf-8")
+        self.page.with_name("headlines.svg").write_text(headlines.chart(compared), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -6,13 +6,8 @@ import sys
 from pathlib import Path
 
 from .cases import (
-    BENCHMARKS,
     CLI,
     HTTP_BENCH,
-    POSTGRES_BENCH,
-    SHARING_BENCH,
-    SINK_ARM,
-    SQL_BENCH,
     Case,
     KafkaCase,
     LocalCase,
@@ -23,15 +18,6 @@ from .paths import BENCHES, KAFKA, ROOT, TARGET
 from .results import BenchmarkError
 
 EXPRESS = "express@5.3.0"
-# The workspace of each program. Three of them share one build of librdkafka.
-PROGRAMS = {
-    **{name: BENCHES for name in (BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH, HTTP_BENCH)},
-    CLI: ROOT,
-    "pcbench": KAFKA / "procession",
-    "kafka-arm": KAFKA / "procession",
-    SINK_ARM: KAFKA / "procession",
-    "prosody-arm": KAFKA / "prosody",
-}
 
 
 def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
@@ -53,7 +39,7 @@ def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
     folder = settings.programs
     for name in sorted(needed):
         if not is_prebuilt:
-            build(name, needed, folder)
+            build(name, folder)
         elif not (folder / name).is_file():
             raise BenchmarkError(f"{folder} has no {name}; add it, or leave out --bin-dir to build it")
     if any(arm.startswith("pc-") for arm in arms):
@@ -67,13 +53,14 @@ def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
         shutil.copy(KAFKA / "express.mjs", TARGET / "express")
 
 
-def build(name: str, needed: set[str], folder: Path) -> None:
-    workspace = PROGRAMS[name]
-    # Selecting the packages together gives their dependencies the same features, so those are built once.
-    packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
-    packages += [f"-p{other}" for other in needed if PROGRAMS[other] == workspace == BENCHES]
-    packages += ["-p", CLI, "--features", "cli,kafka" if "pcbench" in needed else "cli"] if name == CLI else []
-    cargo = ["cargo", "build", "--release", *packages, "--bin", name, "--target-dir", "target"]
+def build(name: str, folder: Path) -> None:
+    workspace, profile, selection = {
+        CLI: (ROOT, "dist", ["-p", CLI, "--features", "cli-mimalloc,kafka"]),
+        HTTP_BENCH: (BENCHES, "dist", ["-p", HTTP_BENCH]),
+        "prosody-arm": (KAFKA / "prosody", "release", []),
+        # Selecting all packages gives their dependencies the same features, so those are built once.
+    }.get(name, (BENCHES, "release", ["--workspace"]))
+    cargo = ["cargo", "build", "--profile", profile, *selection, "--bin", name, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)
-    shutil.copy(workspace / "target" / "release" / name, folder / name)
+    shutil.copy(workspace / "target" / profile / name, folder / name)

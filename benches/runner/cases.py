@@ -58,8 +58,6 @@ class Case:
 
     name: str
     title: str
-    # The marker in README.md of the table that shows it.
-    table: str
     keys: tuple[str, ...]
 
 
@@ -94,6 +92,8 @@ class KafkaCase(Case):
     # Besides `pcbench` and `kafka-arm`.
     programs: tuple[str, ...] = ()
     needs_postgres: bool = False
+    # A library that replaces `malloc` in every arm.
+    allocator: str = ""
 
 
 @dataclass(frozen=True)
@@ -115,7 +115,7 @@ APPENDERS = "procession,procession-blocking,raft-engine,okaywal,persistent-queue
 
 def append(name: str, title: str, shape: str, seconds: int, *more: Variant, contenders: str = APPENDERS) -> LocalCase:
     return LocalCase(
-        name, title, "appends", (*RATE, "p50_us", "p99_us"),
+        name, title, (*RATE, "p50_us", "p99_us"),
         f"append --runs 1 --payload 256 --durability synced {shape}", f"--seconds {seconds}", "--seconds 0.1",
         (Variant(arguments=f"--contenders {contenders}"), *more),
     )
@@ -136,65 +136,69 @@ LOCAL = [
     ),
     append("append-producers", "16 producers", "--producers 16 --in-flight 1 --partitions 8", 2),
     LocalCase(
-        "consume-warm", "Warm read, 256 B records", "consuming", CONSUME,
+        "consume-warm", "Warm read, 256 B records", CONSUME,
         "consume --runs 1", "--records 1000000", "--records 2000",
-        (Variant(), Variant(" stream", "--api stream --contenders procession")),
+        (
+            Variant(arguments="--contenders procession"),
+            Variant(" stream", "--api stream-run --contenders procession"),
+            Variant(" stream, ack", "--api stream --contenders procession"),
+        ),
     ),
     LocalCase(
-        "consume-cold", "Cold read, 4 KiB records", "consuming", CONSUME,
+        "consume-cold", "Cold read, 4 KiB records", CONSUME,
         "consume --runs 1 --cache cold --payload 4096 --contenders procession,bare-read",
         "--records 200000", "--records 500",
     ),
     LocalCase(
-        "executor", "Scheduling without I/O, 10,000 groups", "consuming", RATE,
+        "executor", "Scheduling without I/O, 10,000 groups", RATE,
         "executor --runs 1 --groups 10000", "--records 2000000", "--records 2000",
     ),
     LocalCase(
-        "workers", "100 µs of CPU per record", "consuming", RATE,
+        "workers", "100 µs of CPU per record", RATE,
         "workers --runs 1 --work-us 100", "--records 20000", "--records 200",
     ),
     LocalCase(
-        "redrive", "Redrive of 100,000 records", "consuming", RATE,
+        "redrive", "Redrive of 100,000 records", RATE,
         "failures --runs 1 --contenders back", "--parked 100000", "--parked 500",
     ),
     LocalCase(
-        "restart", "A restart with a park log", "restart", ("read_mib", "restart_ms"),
+        "restart", "A restart with a park log", ("read_mib", "restart_ms"),
         "failures --runs 1 --contenders back", "--parked 1000000", "--parked 500",
     ),
     LocalCase(
-        "slow-group", "One slow group", "slow-group", ("others_ms", "ideal_ms", "nominal_ideal_ms"),
+        "slow-group", "One slow group", ("others_ms", "ideal_ms", "nominal_ideal_ms"),
         "consume --runs 1 --slow-group", "--records 1000", "--records 40",
     ),
     LocalCase(
-        "failures", "1 % of the records or groups fail", "failures", ("all_ms", "others_ms"),
+        "failures", "1 % of the records or groups fail", ("all_ms", "others_ms"),
         "failures --runs 1 --contenders beside", "--records 300000", "--records 2000",
     ),
     LocalCase(
-        "latency", "From a send to its turn", "latency", ("p50_us", "p99_us", "sync_preallocated_p50_us"),
+        "latency", "From a send to its turn", ("p50_us", "p99_us", "sync_preallocated_p50_us"),
         "latency --runs 1", "--records 1000", "--records 50",
         (Variant(", one at a time"), Variant(", 1,000 records/s", "--rate 1000")),
     ),
     LocalCase(
-        "handoff", "Handoff of a partition", "handoff", ("pause_p50_ms", "pause_p99_ms", "turn_and_2_syncs_p99_ms"),
+        "handoff", "Handoff of a partition", ("pause_p50_ms", "pause_p99_ms", "turn_and_2_syncs_p99_ms"),
         "handoff --contenders procession", "--seconds 10", "--seconds 1",
     ),
     LocalCase(
-        "open", "Opening a log", "open", ("open_ms",),
+        "open", "Opening a log", ("open_ms",),
         "open --runs 1", "--sizes-gb 0.1,1,4", "--sizes-gb 0.1",
     ),
     LocalCase(
-        "memory", "1,000,000 waiting or 100,000 parked groups", "memory", ("above_payload_mb", "above_open_logs_mb"),
+        "memory", "1,000,000 waiting or 100,000 parked groups", ("above_payload_mb", "above_open_logs_mb"),
         "memory --contenders chains,waiting,parked", "--groups 1000000", "--groups 5000",
     ),
-    LocalCase("idle", "An idle log and consumer", "idle", ("wakeups_per_s",), "idle", "--seconds 2", "--seconds 1"),
-    LocalCase("sharing-send", "Sends", "sharing", RATE, "throughput", "1000000", "2000", program=SHARING_BENCH),
+    LocalCase("idle", "An idle log and consumer", ("wakeups_per_s",), "idle", "--seconds 2", "--seconds 1"),
+    LocalCase("sharing-send", "Sends", RATE, "throughput", "1000000", "2000", program=SHARING_BENCH),
     LocalCase(
-        "sharing-takeover", "The primary is killed", "sharing", ("takeover_ms",),
+        "sharing-takeover", "The primary is killed", ("takeover_ms",),
         "takeover", "370000", "2000", program=SHARING_BENCH,
     ),
-    LocalCase("http-0ms", "No work", "http", RATE, "rate 0", "300000", "2000", program=HTTP_BENCH),
-    LocalCase("http-10ms", "10 ms", "http", RATE, "rate 10", "30000", "2000", program=HTTP_BENCH),
-    LocalCase("http-memory", "1,000,000 waiting", "http", ("rss_mb",), "memory", "1000000", "5000", program=HTTP_BENCH),
+    LocalCase("http-0ms", "No work", RATE, "rate 0", "150000", "2000", program=HTTP_BENCH),
+    LocalCase("http-10ms", "10 ms", RATE, "rate 10", "30000", "2000", program=HTTP_BENCH),
+    LocalCase("http-memory", "1,000,000 waiting", ("rss_mb",), "memory", "1000000", "5000", program=HTTP_BENCH),
 ]
 
 OURS, SLOTS, BARE = "procession", "procession-slots", "rust-drain"
@@ -207,62 +211,55 @@ COST = ("cpu_s", "rss_mb")
 IDEAL = ("ratio_to_ideal", "ratio_to_measured_ideal")
 BARRIER = ("ratio_to_barrier", "ratio_to_measured_barrier")
 PUSH = (*RATE, "client_cpu_us", "server_cpu_us")
-CONCURRENCIES = (10, 1000, 5000)
 
 KAFKA = [
     KafkaCase(
-        "kafka-0ms", "100 concurrent turns", "kafka-no-work", (*RATE, *COST),
-        "W0", (OURS, SLOTS, BARE), (*PEERS, LANES),
+        "kafka-0ms", "glibc's allocator", (*RATE, *COST),
+        "W0", (OURS, SLOTS, BARE), (PARALLEL_CONSUMER,),
     ),
+    KafkaCase("kafka-0ms-mimalloc", "mimalloc", (*RATE, *COST), "W0", (OURS, BARE), (), allocator="mimalloc"),
     *(
         KafkaCase(
-            f"kafka-0ms-{turns}", f"{turns:,} concurrent turns", "kafka-no-work", (*RATE, *COST),
-            f"W0-c{turns}", (OURS, BARE), (PARALLEL_CONSUMER,),
-        )
-        for turns in CONCURRENCIES
-    ),
-    *(
-        KafkaCase(
-            f"kafka-{ms}ms", f"{ms} ms, 1,000 keys", "kafka-work", (*IDEAL, *BARRIER, *COST),
-            f"W{ms}", (OURS, SLOTS), (*PEERS, LANES),
+            f"kafka-{ms}ms", f"{ms} ms, 1,000 keys", (*IDEAL, *BARRIER, *COST),
+            f"W{ms}", (OURS, SLOTS), (PARALLEL_CONSUMER,),
         )
         for ms in (1, 10)
     ),
-    KafkaCase("kafka-100ms", "100 ms, 5,000 keys", "kafka-work", (*IDEAL, *COST), "W100", (OURS,), PEERS),
+    KafkaCase("kafka-100ms", "100 ms, 5,000 keys", (*IDEAL, *COST), "W100", (OURS,), PEERS),
     KafkaCase(
-        "kafka-100ms-unique", "100 ms, unique keys", "kafka-work", (*IDEAL, *COST),
+        "kafka-100ms-unique", "100 ms, unique keys", (*IDEAL, *COST),
         "W100-unique", (OURS,), PEERS,
     ),
     KafkaCase(
-        "kafka-5ms", "5 ms, 20,000 records", "kafka-work", (*IDEAL, *COST),
+        "kafka-5ms", "5 ms, 20,000 records", (*IDEAL, *COST),
         "W5", (OURS,), (PARALLEL_CONSUMER, LANES),
     ),
     KafkaCase(
-        "kafka-zipf", "1 ms, Zipf 0.99", "kafka-work", (*IDEAL, *COST),
-        "WZ", (OURS,), (PARALLEL_CONSUMER, LANES),
+        "kafka-zipf", "1 ms, Zipf 0.99", (*IDEAL, *COST),
+        "WZ", (OURS,), (PARALLEL_CONSUMER,),
     ),
     KafkaCase(
-        "kafka-exactly-once", "1 ms and one output, exactly once", "kafka-exactly-once", (*RATE, *COST),
+        "kafka-exactly-once", "1 ms and one output, exactly once", (*RATE, *COST),
         "WOUT", (OURS, EXACTLY_ONCE, "rust-transactions"), (TRANSACTIONAL,),
     ),
     KafkaCase(
-        "kafka-crash", "A crash behind a stuck record", "kafka-crash", ("redelivered",),
+        "kafka-crash", "A crash behind a stuck record", ("redelivered",),
         "WCRASH", (OURS,), (PARALLEL_CONSUMER, "rust-lanes-per-key"),
     ),
     KafkaCase(
-        "kafka-slots", "40 ms, one partition", "kafka-slots", RATE,
+        "kafka-slots", "40 ms, one partition", RATE,
         "W40", (OURS, "procession-slots-default", "rust-serial"), (),
     ),
     KafkaCase(
-        "kafka-upserts", "Upserts in PostgreSQL", "kafka-sinks", RATE,
+        "kafka-upserts", "Upserts in PostgreSQL", RATE,
         "WSQL", ("upsert-bulk", "upsert-each", "upsert-bare"), (), (SINK_ARM,), needs_postgres=True,
     ),
     KafkaCase(
-        "kafka-express", "Express", "kafka-sinks", PUSH,
+        "kafka-express", "Express", PUSH,
         "WEXPRESS", ("express-batches", "express-single"), (), (CLI,),
     ),
     KafkaCase(
-        "kafka-http", "Single requests to axum", "kafka-sinks", PUSH,
+        "kafka-http", "Single requests to axum", PUSH,
         "WHTTP", ("procession-http",), ("pc-vertx",), (CLI, SINK_ARM),
     ),
 ]
@@ -277,38 +274,38 @@ SIZES = tuple(key for key in HEADINGS if key.endswith(("_early_mb", "_late_mb"))
 
 POSTGRES = [
     PostgresCase(
-        "postgres-batches", "Sent in batches", "postgres-rate", RATE,
+        "postgres-batches", "Sent in batches", RATE,
         "rate", 3, (PRODUCER, f"send_all_in:{LARGE_BATCHES}", PGMQ_RR, PGMQ_HEAD, PG_BOSS),
     ),
     PostgresCase(
-        "postgres-singles", "One record per transaction", "postgres-rate", RATE,
+        "postgres-singles", "One record per transaction", RATE,
         "rate", 2, ("send_in", "pgmq-head", "pg-boss:backlog=1000,vacuum_ms=500"),
     ),
     PostgresCase(
-        "postgres-blocked", "A blocked key", "postgres-blocked", (*RATE, "read_past_ms"),
+        "postgres-blocked", "A blocked key", (*RATE, "read_past_ms"),
         "rate", 3, (PRODUCER, f"{PRODUCER},blocked=1000000"),
     ),
     PostgresCase(
-        "postgres-send", "With an update and an insert", "postgres-send", RATE,
+        "postgres-send", "With an update and an insert", RATE,
         "send", 2, ("send_in:work=1", "insert:work=1"),
     ),
-    PostgresCase("postgres-send-alone", "With nothing else", "postgres-send", RATE, "send", 1, ("send_in", "insert")),
+    PostgresCase("postgres-send-alone", "With nothing else", RATE, "send", 1, ("send_in", "insert")),
     PostgresCase(
-        "postgres-latency", "From a commit to its turn", "postgres-latency", ("p50_us", "p99_us"),
+        "postgres-latency", "From a commit to its turn", ("p50_us", "p99_us"),
         "latency", 3, ("100/s:pace=100", "1,000/s:pace=1000"),
     ),
     PostgresCase(
-        "postgres-idle", "Idle", "postgres-members", ("statements_per_s", "server_cpu_ms_per_s", "wal_mb_per_day"),
+        "postgres-idle", "Idle", ("statements_per_s", "server_cpu_ms_per_s", "wal_mb_per_day"),
         "idle", 10, (OURS, "100-logs:logs=100"),
     ),
-    PostgresCase("postgres-takeover", "One of two is killed", "postgres-members", ("takeover_ms",), "takeover", 1, (OURS,)),
+    PostgresCase("postgres-takeover", "One of two is killed", ("takeover_ms",), "takeover", 1, (OURS,)),
     PostgresCase(
-        "postgres-snapshot", "A snapshot that is open for 30 minutes", "postgres-snapshot", (*RATE, *SIZES),
+        "postgres-snapshot", "A snapshot that is open for 30 minutes", (*RATE, *SIZES),
         "snapshot", 3, tuple(f"{name}:{LARGE_BATCHES},steady_s=1800" for name in ("no-snapshot", "snapshot-held")),
     ),
     # On a server of its own, because a snapshot in any database keeps index pages from being reused.
     PostgresCase(
-        "postgres-steady", "30 minutes of steady traffic", "postgres-steady", SIZES,
+        "postgres-steady", "30 minutes of steady traffic", SIZES,
         "snapshot", 1, (f"no-snapshot:{LARGE_BATCHES},steady_s=1800",),
     ),
 ]
@@ -317,17 +314,28 @@ SQL_COST = (*RATE, "client_cpu_us", "server_cpu_us")
 TIMERS = ("timers", "set_per_s", "cancel_per_s", *RATE, "delay_p50_ms", "delay_p99_ms", "rss_mb")
 
 SQL = [
-    PostgresCase(f"sql-{command}", title, table, keys, command, 1, (), SQL_BENCH)
-    for command, title, table, keys in (
-        ("inbox", "Inbox", "sql", SQL_COST),
-        ("enqueue", "`enqueue`", "sql", SQL_COST),
-        ("relay", "Relay, 100,000 rows", "sql", SQL_COST),
-        ("backlog", "Relay, harder backlogs", "sql", SQL_COST),
-        ("timers", "Timers", "sql-timers", TIMERS),
+    PostgresCase(f"sql-{command}", title, keys, command, 1, (), SQL_BENCH)
+    for command, title, keys in (
+        ("inbox", "Inbox", SQL_COST),
+        ("enqueue", "`enqueue`", SQL_COST),
+        ("relay", "Relay, 100,000 rows", SQL_COST),
+        ("backlog", "Relay, harder backlogs", SQL_COST),
+        ("timers", "Timers", TIMERS),
     )
 ]
 
 CASES: list[Case] = [*LOCAL, *POSTGRES, *SQL, *KAFKA]
 
-# These take 30 minutes each, so they run only when they are named.
-LONG = ("postgres-snapshot", "postgres-steady")
+# The main cases, by the marker of their table in README.md. The figures of the other cases are only printed.
+TABLES = {
+    "kafka-no-work": ("kafka-0ms", "kafka-0ms-mimalloc"),
+    "kafka-work": ("kafka-10ms", "kafka-zipf"),
+    "kafka-slots": ("kafka-slots",),
+    "kafka-sinks": ("kafka-upserts", "kafka-express"),
+    "postgres-rate": ("postgres-batches", "postgres-singles"),
+    "appends": ("append-one", "append-retained", "append-producers"),
+    "consuming": ("consume-warm",),
+    "slow-group": ("slow-group",),
+    "http": ("http-0ms", "http-10ms"),
+}
+MAIN = [name for names in TABLES.values() for name in names]

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from ctypes.util import find_library
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -167,6 +168,10 @@ def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin
     out.mkdir(parents=True, exist_ok=True)
     with (out / "output.txt").open("w") as output, ExitStack() as stack:
         environment = {**os.environ, "PCBENCH_BIN": str(settings.programs)}
+        if case.allocator:
+            if not (library := find_library(case.allocator)):
+                raise BenchmarkError(f"install lib{case.allocator}; see benches/kafka/README.md")
+            environment["LD_PRELOAD"] = library
         if case.needs_postgres:
             environment["PROCESSION_POSTGRES"], pid = stack.enter_context(postgres())
             command += ["--postgres-pid", str(pid)]

@@ -3,17 +3,18 @@
 import re
 from collections import Counter
 
-from .cases import CASES, COMPARED, HEADINGS, Case, KafkaCase
+from .cases import CASES, COMPARED, HEADINGS, TABLES, Case, KafkaCase
+from .headlines import Headline
 from .results import BenchmarkError, Sample, Spread
 
 MARKED = re.compile(r"(<!-- table: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
 UNMEASURED = "Not measured"
 
 
-def insert(page: str, samples: list[Sample]) -> str:
-    contents = {"origin": origin(samples)}
-    for name in {case.table for case in CASES}:
-        contents[name] = details([case for case in CASES if case.table == name], samples)
+def insert(page: str, samples: list[Sample], headlines: list[Headline]) -> str:
+    contents = {"origin": origin(samples), "headlines": summary(headlines)}
+    for name, cases in TABLES.items():
+        contents[name] = details([case for case in CASES if case.name in cases], samples)
     if unmatched := contents.keys() ^ {match[2] for match in MARKED.finditer(page)}:
         raise BenchmarkError(f"README.md and the cases disagree about these tables: {', '.join(sorted(unmatched))}")
     return MARKED.sub(lambda match: f"{match[1]}\n{contents[match[2]]}\n\n{match[3]}", page)
@@ -26,6 +27,11 @@ def origin(samples: list[Sample]) -> str:
     origins = sorted({str(s.origin) for s in samples})
     count = str(min(runs)) if min(runs) == max(runs) else f"{min(runs)} to {max(runs)}"
     return f"Measured {'; '.join(origins)}. Runs per figure: {count}."
+
+
+def summary(headlines: list[Headline]) -> str:
+    rows = [[it.workload, it.peer, number(it.ratio)] for it in headlines]
+    return table(["Workload", "Compared with", "procession's rate, as a multiple"], "|---|---|--:|", rows)
 
 
 def details(cases: list[Case], samples: list[Sample]) -> str:
@@ -41,8 +47,6 @@ def details(cases: list[Case], samples: list[Sample]) -> str:
             spreads = [Spread.of([s.figures[key] for s in runs if key in s.figures]) for key in keys]
             problems = Counter(s.problem for s in runs if s.problem)
             label = name + "".join(f" ({count} {problem})" for problem, count in problems.items())
-            if len({s.origin for s in own}) > 1:
-                label += f" (separate run, {runs[0].origin.date})"
             rows.append([case.title if index == 0 else "", label, *(cell(s) if s else "" for s in spreads)])
     if not rows:
         return f"{UNMEASURED}."

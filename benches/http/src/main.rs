@@ -8,12 +8,13 @@
 
 mod endpoint;
 
+use std::fs::File;
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::executor::block_on;
 use futures::future::try_join_all;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
@@ -21,12 +22,14 @@ use hyper::{HeaderMap, Request, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use procession_core::Record;
-use procession_file::FileLog;
 use tempfile::TempDir;
 use tokio::runtime::Builder;
 
 use self::endpoint::Endpoint;
+
+/// As in the released CLI.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The CLI's default.
 const CONCURRENCY: u64 = 64;
@@ -107,14 +110,25 @@ fn bare_loop(uri: Uri, headers: &HeaderMap, records: u64) -> Result<()> {
 
 fn filled(records: u64, keys: u64) -> Result<TempDir> {
     let folder = tempfile::tempdir()?;
-    let log = FileLog::open(folder.path().join("log")).open_blocking()?;
-    let producer = log.producer();
-    for first in (0..records).step_by(10_000) {
-        let send = |n| producer.send(Record::new(format!("key-{}", n % keys), PAYLOAD));
-        block_on(try_join_all((first..records.min(first + 10_000)).map(send)))?;
+    let input = folder.path().join("input.jsonl");
+    let mut file = BufWriter::new(File::create(&input)?);
+    for n in 0..records {
+        let start = format!(r#"{{"key":"key-{}","text":""#, n % keys);
+        writeln!(file, r#"{start:x<width$}"}}"#, width = PAYLOAD.len() - 2)?;
     }
-    block_on(log.close())?;
+    file.flush()?;
+    let sent = Command::new(program()?)
+        .args(["send", "--key", "key", "--file"])
+        .args([input, folder.path().join("log")])
+        .output()
+        .context("cannot run the CLI")?;
+    ensure!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
     Ok(folder)
+}
+
+fn program() -> Result<PathBuf> {
+    let beside = std::env::current_exe()?.with_file_name("procession");
+    Ok(std::env::var_os("PROCESSION_CLI").map_or(beside, PathBuf::from))
 }
 
 /// Killed when it is dropped.
@@ -122,8 +136,7 @@ struct Cli(Child);
 
 impl Cli {
     fn start(folder: &Path, endpoint: &Endpoint) -> Result<Self> {
-        let beside = std::env::current_exe()?.with_file_name("procession");
-        let program = std::env::var_os("PROCESSION_CLI").map_or(beside, PathBuf::from);
+        let program = program()?;
         let child = Command::new(&program)
             .args(["consume", "--subscription", "bench", "--until-end", "--http", endpoint.url()])
             .arg(folder.join("log"))

@@ -81,6 +81,8 @@ enum Api {
     Handler,
     /// A stream of deliveries, each acknowledged by the loop
     Stream,
+    /// The README's stream: `try_for_each_concurrent` with `Delivery::run`
+    StreamRun,
 }
 
 impl Args {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use futures::StreamExt;
+use futures::TryStreamExt;
 use futures::executor::block_on;
 use procession::{ConsumerBuilder, FileLog, Tokio, Turn};
 
@@ -20,8 +20,8 @@ pub(super) fn without_runtime(stage: &Stage<'_>) -> Result<Tally> {
     let log = stage.open()?;
     let consumer = consumer(stage, &log, "plain");
     let tally = stage.time(|| {
-        if stage.args.api == Api::Stream {
-            return block_on(deliveries(consumer));
+        if stage.args.api != Api::Handler {
+            return block_on(deliveries(consumer, stage.args.api));
         }
         let seen = Cell::new(0);
         let count = |turn: Turn| {
@@ -42,8 +42,8 @@ pub(super) fn on_tokio(stage: &Stage<'_>) -> Result<Tally> {
     let consumer =
         consumer(stage, &log, "tokio").runtime(Tokio::from(runtime.handle().clone())).workers(2);
     let tally = stage.time(|| {
-        if stage.args.api == Api::Stream {
-            return runtime.block_on(deliveries(consumer));
+        if stage.args.api != Api::Handler {
+            return runtime.block_on(deliveries(consumer, stage.args.api));
         }
         let seen = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&seen);
@@ -65,16 +65,29 @@ fn consumer(stage: &Stage<'_>, log: &FileLog, name: &str) -> ConsumerBuilder {
         .until_end()
 }
 
-async fn deliveries(consumer: ConsumerBuilder) -> Result<u64> {
+async fn deliveries(consumer: ConsumerBuilder, api: Api) -> Result<u64> {
     let mut deliveries = consumer.stream()?;
     let handle = deliveries.handle();
-    let mut seen = 0;
-    while let Some(delivery) = deliveries.next().await {
-        let delivery = delivery?;
-        seen += delivery.records().len() as u64;
-        delivery.ack()?;
+    let seen = Cell::new(0);
+    let count = |turn: &Turn| seen.set(seen.get() + turn.records().len() as u64);
+    if api == Api::StreamRun {
+        let handler = |turn| async move {
+            count(&turn);
+            Ok::<_, Infallible>(())
+        };
+        deliveries
+            .try_for_each_concurrent(None, |delivery| async move {
+                delivery.run(handler).await;
+                Ok(())
+            })
+            .await?;
+    } else {
+        while let Some(delivery) = deliveries.try_next().await? {
+            count(&delivery);
+            delivery.ack()?;
+        }
     }
-    agree(seen, handle.counts().records_done)
+    agree(seen.get(), handle.counts().records_done)
 }
 
 fn agree(seen: u64, done: u64) -> Result<u64> {

@@ -18,6 +18,7 @@ fn every_contender_sees_every_record() -> Result<()> {
         "consume --records 3000 --groups 50 --partitions 3 --zipf 0.99",
         "consume --records 3000 --groups 50 --partitions 1 --batch 8 --cache cold",
         "consume --records 3000 --groups 50 --partitions 3 --api stream --concurrency 7",
+        "consume --records 3000 --groups 50 --partitions 3 --api stream-run --batch 4",
     ] {
         let args = parse(line);
         let dir = tempfile::tempdir()?;
