@@ -1,42 +1,21 @@
-#!/usr/bin/env python3
-"""Uses the admin page of the `incidents` demo in headless Chromium, as an operator would.
+"""Uses the admin page of the examples `incidents` and `held_outbox` in headless Chromium, as an operator would."""
 
-    scripts/check-page [--binary PATH] [--screenshot FILE]
-    scripts/kafka run -- scripts/check-page --replicas [--binary PATH] [--screenshot FILE]
-
-Finds the parked key, fixes its cause, redrives it and sees it finish. Also checks the token, pauses, a discard,
-an outage, links to two consumers, and that a key with HTML stays text. Then it operates three tenants from the
-overview, and resolves the held keys of the `held_outbox` example, which must be in the same folder.
-
-With --replicas it runs three processes on Kafka instead. It finds a hung key from a replica that does not own it,
-pauses it, restarts each process, seeks, and checks that no turn of the key starts until it is resumed.
-
-Without --binary it builds the examples. It installs Debian's chromium and chromium-driver if they are missing, which
-needs root.
-
-Last line: page=ok, and the counters.
-"""
-
-import argparse
 import base64
-import contextlib
 import json
-import os
 import re
-import shutil
 import signal
-import socket
-import subprocess
-import sys
-import tempfile
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+import pytest
+from harness.processes import Process, wait_until
+from harness.run import Run
+from harness.servers import unique
+from harness.tools import apt_install
+from harness.web import fetch
+
 STUCK_KEY = "case-891"
 HTML_KEY = "<img src=x onerror=\"document.title='injected'\"><b>&amp;</b>"
 FAILING_TENANT = "<b>globex &amp; #1"
@@ -60,68 +39,24 @@ CHROMIUM_FLAGS = [
 ]
 
 
-class CheckError(Exception):
-    """The page, the demo or the browser did not do what was expected."""
-
-
-def wait_for(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise CheckError(f"timed out waiting for {what}")
-        time.sleep(0.1)
-
-
-class Process:
-    """A child process whose output goes to a file."""
-
-    def __init__(self, child: "subprocess.Popen[bytes]", output: Path) -> None:
-        self.child = child
-        self.output = output
-
-    def printed(self, pattern: str) -> str:
-        """Waits for `pattern` in the output, and returns its first group."""
-        deadline = time.monotonic() + WAIT_SECONDS
-        while True:
-            has_ended = self.child.poll() is not None
-            text = self.output.read_text(errors="replace")
-            if found := re.search(pattern, text, re.MULTILINE):
-                return found[1]
-            if has_ended or time.monotonic() > deadline:
-                raise CheckError(f"{self.child.args!r} did not print {pattern!r}:\n{text[-2000:]}")
-            time.sleep(0.1)
-
-
-@contextlib.contextmanager
-def started(command: list[str], output: Path, **variables: str) -> Iterator[Process]:
-    """Runs a command in its own process group, which is killed at the end."""
-    with output.open("wb") as file:
-        child = subprocess.Popen(command, stdout=file, stderr=file, env=os.environ | variables, start_new_session=True)
-    try:
-        yield Process(child, output)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(child.pid, signal.SIGKILL)
-        child.wait()
+class DriverError(Exception):
+    """The browser has refused a command."""
 
 
 class Browser:
     """A WebDriver session. Elements are selected by XPath."""
 
     def __init__(self, port: str, profile: Path) -> None:
-        self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        self.url = f"http://127.0.0.1:{port}/session"
+        self.address, self.session = f"127.0.0.1:{port}", "/session"
         options = {"args": [*CHROMIUM_FLAGS, f"--user-data-dir={profile}"]}
         wanted = {"goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
-        self.url += "/" + self.post("", {"capabilities": {"alwaysMatch": wanted}})["sessionId"]
+        self.session += "/" + self.post("", {"capabilities": {"alwaysMatch": wanted}})["sessionId"]
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        request = urllib.request.Request(self.url + path, json.dumps(body).encode())
-        try:
-            with self.opener.open(request, timeout=2 * WAIT_SECONDS) as response:
-                return json.load(response)["value"]
-        except urllib.error.HTTPError as error:
-            raise CheckError(json.load(error)["value"]["message"]) from None
+        response = fetch(self.address, self.session + path, json.dumps(body).encode())
+        if response.status != 200:
+            raise DriverError(response.json()["value"]["message"])
+        return response.json()["value"]
 
     def devtools(self, command: str, **params: object) -> Any:
         return self.post("/goog/cdp/execute", {"cmd": command, "params": params})
@@ -131,7 +66,7 @@ class Browser:
         return str(self.post("/execute/sync", {"script": script, "args": [xpath]}))
 
     def wait_for_text(self, xpath: str, text: str) -> None:
-        wait_for(f"{text!r} in {xpath}", lambda: text in self.text(xpath))
+        wait_until(lambda: text in self.text(xpath), f"{text!r} in {xpath}", WAIT_SECONDS)
 
     def use(self, xpath: str, action: str, body: dict[str, Any]) -> None:
         """Retries while the element is missing, hidden or being replaced."""
@@ -140,13 +75,13 @@ class Browser:
             try:
                 (element,) = self.post("/element", {"using": "xpath", "value": xpath}).values()
                 self.post(f"/element/{element}/{action}", body)
-            except CheckError as error:
+            except DriverError as error:
                 if not re.match("no such element|stale element|element (not interactable|click)", str(error)):
                     raise
                 return False
             return True
 
-        wait_for(f"{action} on {xpath}", attempt)
+        wait_until(attempt, f"{action} on {xpath}", WAIT_SECONDS)
 
     def click(self, xpath: str) -> None:
         self.use(xpath, "click", {})
@@ -167,6 +102,27 @@ HEALTH = "//*[@id='health']"
 TOAST = "//*[@id='toast']"
 
 
+@pytest.fixture
+def screenshot(pytestconfig: pytest.Config) -> Path | None:
+    file: Path | None = pytestconfig.option.screenshot
+    return file
+
+
+@pytest.fixture
+def browser(request: pytest.FixtureRequest, run: Run, screenshot: Path | None) -> Iterator[Browser]:
+    apt_install("chromedriver", "chromium", "chromium-driver", "fonts-liberation")
+    driver = run.start(["chromedriver", "--port=0"])
+    browser = Browser(driver.printed(r"started successfully on port (\d+)"), run.folder / "profile")
+    # In a narrower window, the parked key's error is cut off before its temporary path.
+    width = 1180 if screenshot else 1280
+    browser.devtools("Emulation.setDeviceMetricsOverride", width=width, height=1028, deviceScaleFactor=1, mobile=False)
+    failures = request.session.testsfailed
+    yield browser
+    if request.session.testsfailed > failures:
+        print(browser.text("//header"), browser.text("//main"), browser.text(TOAST))
+        print(browser.post("/se/log", {"type": "browser"}))
+
+
 def button(within: str, label: str) -> str:
     return f"{within}//button[.='{label}']"
 
@@ -183,8 +139,7 @@ def check_html_key(browser: Browser, token: str) -> None:
     browser.submit("key", HTML_KEY)
     browser.wait_for_text(STATE, "parked")
     browser.wait_for_text(f"{EXPLANATION}//pre", f"{HTML_KEY} has no applicant")
-    if "Payload" in browser.text(EXPLANATION):
-        raise CheckError("the page shows a payload without the token")
+    assert "Payload" not in browser.text(EXPLANATION), "the page shows a payload without the token"
 
     browser.click(button(EXPLANATION, "Discard"))
     browser.submit("token", "wrong")
@@ -193,15 +148,15 @@ def check_html_key(browser: Browser, token: str) -> None:
     browser.wait_for_text("//*[@id='confirm-text']", HTML_KEY)
     browser.click("//*[@id='confirm-cancel']")
     browser.wait_for_text(f"({EXPLANATION}//pre)[2]", HTML_KEY)
-    if browser.text("count(//img | //b)") != "0" or "injected" in browser.text("//title"):
-        raise CheckError("a key was parsed as HTML")
-    if browser.text(STATE) != "parked" or browser.text(TOAST):
-        raise CheckError("a cancelled discard was sent")
+    assert browser.text("count(//img | //b)") == "0" and "injected" not in browser.text("//title"), (
+        "a key was parsed as HTML"
+    )
+    assert browser.text(STATE) == "parked" and not browser.text(TOAST), "a cancelled discard was sent"
 
     browser.click(button(EXPLANATION, "Discard"))
     browser.click("//*[@id='confirm']")
     browser.wait_for_text(STATE, "idle")
-    wait_for("the discarded key to leave the table", lambda: HTML_KEY not in browser.text(GROUPS))
+    wait_until(lambda: HTML_KEY not in browser.text(GROUPS), "the discarded key to leave the table", WAIT_SECONDS)
 
 
 def find_stuck_key(browser: Browser) -> None:
@@ -217,7 +172,7 @@ def check_redrive(browser: Browser) -> None:
     browser.wait_for_text(TOAST, "Redrive: requested")
     browser.wait_for_text(STATE, "idle")
     browser.wait_for_text("//*[@id='tiles']", "0 parked")
-    wait_for("the redriven key to leave the table", lambda: STUCK_KEY not in browser.text(GROUPS))
+    wait_until(lambda: STUCK_KEY not in browser.text(GROUPS), "the redriven key to leave the table", WAIT_SECONDS)
 
 
 def check_pauses(browser: Browser) -> None:
@@ -233,7 +188,7 @@ def check_outage(browser: Browser, cause: Path) -> None:
         problems = browser.text("//*[@id='problems']")
         return browser.text(HEALTH) == "Not ready" and f"the database is down while {cause} exists" in problems
 
-    wait_for("the outage and its cause", is_reported)
+    wait_until(is_reported, "the outage and its cause", WAIT_SECONDS)
     cause.unlink(missing_ok=True)
     browser.wait_for_text(HEALTH, "Ready")
 
@@ -242,7 +197,10 @@ def check_consumers(browser: Browser, url: str) -> None:
     """A link selects a consumer and a key, in an open page and in a new one. Only `archive` parks the key."""
     selected = "//*[@id='consumer']/option[@selected]"
     for reload in [False, True]:
-        for fragment, consumer, state in [("consumer=audit&", "audit", "idle"), ("consumer=archive&", "archive", "parked")]:
+        for fragment, consumer, state in [
+            ("consumer=audit&", "audit", "idle"),
+            ("consumer=archive&", "archive", "parked"),
+        ]:
             browser.post("/url", {"url": f"{url}#{fragment}key={STUCK_KEY}"})
             if reload:
                 browser.post("/refresh", {})
@@ -250,8 +208,9 @@ def check_consumers(browser: Browser, url: str) -> None:
             browser.wait_for_text(STATE, state)
     browser.click("//*[@id='consumer']/option[.='audit']")
     browser.wait_for_text(STATE, "idle")
-    if "consumer=audit" not in browser.post("/execute/sync", {"script": "return location.hash", "args": []}):
-        raise CheckError("the link does not name the selected consumer")
+    assert "consumer=audit" in browser.post("/execute/sync", {"script": "return location.hash", "args": []}), (
+        "the link does not name the selected consumer"
+    )
     browser.post("/url", {"url": "about:blank"})
     browser.post("/url", {"url": f"{url}#key={STUCK_KEY}"})
     browser.wait_for_text(STATE, "parked")
@@ -267,34 +226,33 @@ def check_charts_and_console(browser: Browser) -> None:
 def check_console(browser: Browser) -> None:
     for entry in browser.post("/se/log", {"type": "browser"}):
         # The wrong token causes a 401. Anything else is a script error or violates the content security policy.
-        if "status of 401" not in entry["message"]:
-            raise CheckError(f"the browser logged: {entry['message']}")
+        assert "status of 401" in entry["message"], f"the browser logged: {entry['message']}"
 
 
-def check_outbox(browser: Browser, binary: Path, work: Path) -> None:
+def test_held_outbox_keys_are_resolved(run: Run, browser: Browser) -> None:
     """In a process without a consumer, a retried record is held again, and a discard lets its key continue."""
     held, backlog = "//*[@id='outboxes-keys']", "//*[@id='outboxes']//tr[td[1]='orders']/td[3]"
-    with started([str(binary)], work / "relay.log") as relay:
-        browser.post("/url", {"url": relay.printed(r"^admin: (\S+)\n")})
-        browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
-        browser.wait_for_text(held, "<b>order-8</b>")
-        browser.wait_for_text(backlog, "4")
-        browser.wait_for_text("//*[@id='versions-keys']", "Waits for version 1")
-        browser.wait_for_text("//*[@id='versions-keys']", "no such owner")
-        browser.click(button(f"{held}//tr[td[1]='order-7']", "Retry"))
-        browser.submit("token", relay.printed(r"^token: (\S+)\n"))
-        browser.wait_for_text(TOAST, "Retry: requested for 1 record")
-        for key, left in [("<b>order-8</b>", "2"), ("order-7", "0")]:
-            browser.click(button(f"{held}//tr[td[1]='{key}']", "Discard"))
-            browser.wait_for_text("//*[@id='confirm-text']", key)
-            browser.click("//*[@id='confirm']")
-            browser.wait_for_text(backlog, left)
-        check_timers(browser)
-        if entries := browser.post("/se/log", {"type": "browser"}):
-            raise CheckError(f"the browser logged: {entries}")
-        relay.child.send_signal(signal.SIGINT)
-        if (published := relay.printed(r"^published=(\d+)\n")) != "3":
-            raise CheckError(f"the relay published {published} records, expected 3")
+    relay = run.start([run.example("held_outbox")])
+    browser.post("/url", {"url": relay.printed(r"^admin: (\S+)\n")})
+    browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
+    browser.wait_for_text(held, "<b>order-8</b>")
+    browser.wait_for_text(backlog, "4")
+    browser.wait_for_text("//*[@id='versions-keys']", "Waits for version 1")
+    browser.wait_for_text("//*[@id='versions-keys']", "no such owner")
+    browser.click(button(f"{held}//tr[td[1]='order-7']", "Retry"))
+    browser.submit("token", relay.printed(r"^token: (\S+)\n"))
+    browser.wait_for_text(TOAST, "Retry: requested for 1 record")
+    for key, left in [("<b>order-8</b>", "2"), ("order-7", "0")]:
+        browser.click(button(f"{held}//tr[td[1]='{key}']", "Discard"))
+        browser.wait_for_text("//*[@id='confirm-text']", key)
+        browser.click("//*[@id='confirm']")
+        browser.wait_for_text(backlog, left)
+    check_timers(browser)
+    entries = browser.post("/se/log", {"type": "browser"})
+    assert not entries, f"the browser logged: {entries}"
+    relay.send_signal(signal.SIGINT)
+    published = relay.printed(r"^published=(\d+)\n")
+    assert published == "3", f"the relay published {published} records, expected 3"
 
 
 def check_timers(browser: Browser) -> None:
@@ -323,13 +281,16 @@ def check_failing_tenant(browser: Browser, cause: Path, token: str) -> None:
     browser.wait_for_text(EXPLANATION, "of 20 keys")
     browser.click("//*[@id='close-explained']")
     browser.wait_for_text(f"{GROUPS}//tr[@class='tenant'][.//button='{FAILING_TENANT}']", "dead letters of 20 keys")
-    if int(browser.text(f"count({GROUPS}//tr[contains(td[1], 'globex')])")) > 4 or browser.text("count(//b)") != "0":
-        raise CheckError("the keys of a tenant are not grouped, or its name was parsed as HTML")
+    assert (
+        int(browser.text(f"count({GROUPS}//tr[contains(td[1], 'globex')])")) <= 4 and browser.text("count(//b)") == "0"
+    ), "the keys of a tenant are not grouped, or its name was parsed as HTML"
     cause.unlink()
     browser.click(button(GROUPS, "Redrive tenant"))
     browser.submit("token", token)
     browser.wait_for_text(TOAST, "Redrive tenant: requested")
-    wait_for("the redrive", lambda: browser.text("//*[@id='tiles']/div[small='Dead letters']/strong") == "0")
+    wait_until(
+        lambda: browser.text("//*[@id='tiles']/div[small='Dead letters']/strong") == "0", "the redrive", WAIT_SECONDS
+    )
 
 
 def check_tenant_controls(browser: Browser) -> None:
@@ -350,25 +311,35 @@ def check_tenant_controls(browser: Browser) -> None:
     browser.wait_for_text(TOAST, "Pause tenant: done; it is stored")
 
 
-def check_tenants(browser: Browser, binary: Path, work: Path) -> None:
+def test_tenants_are_operated_from_the_overview(run: Run, browser: Browser) -> None:
     """Only the second consumer has incidents. A pause and a limit are still there after a restart."""
-    folder = work / "tenants"
-    command = [str(binary), "--dir", str(folder), "--admin", "127.0.0.1:0", "--partitions", "1", "--no-traffic"]
+    folder = run.folder / "tenants"
+    command = [
+        run.example("incidents"),
+        "--dir",
+        str(folder),
+        "--admin",
+        "127.0.0.1:0",
+        "--partitions",
+        "1",
+        "--no-traffic",
+    ]
     for is_restart in [False, True]:
-        with started([*command, "--webhooks", FAILING_TENANT], work / "tenants.log") as demo, page_on_failure(browser):
-            url = demo.printed(r"^admin: (\S+)\n")
-            browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
-            browser.post("/url", {"url": url})
-            if is_restart:
-                # From the overview, a search finds the tenant's consumer.
-                browser.submit("key", "initech")
-                browser.wait_for_text(TENANT_STATE, "paused")
-                browser.wait_for_text(EXPLANATION, "0.5/s for the whole subscription")
-            else:
-                check_failing_tenant(browser, folder / "endpoint-down", demo.printed(r"^token: (\S+)\n"))
-                check_tenant_controls(browser)
-            check_console(browser)
-            browser.post("/url", {"url": "about:blank"})
+        demo = run.start([*command, "--webhooks", FAILING_TENANT])
+        url = demo.printed(r"^admin: (\S+)\n")
+        browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
+        browser.post("/url", {"url": url})
+        if is_restart:
+            # From the overview, a search finds the tenant's consumer.
+            browser.submit("key", "initech")
+            browser.wait_for_text(TENANT_STATE, "paused")
+            browser.wait_for_text(EXPLANATION, "0.5/s for the whole subscription")
+        else:
+            check_failing_tenant(browser, folder / "endpoint-down", demo.printed(r"^token: (\S+)\n"))
+            check_tenant_controls(browser)
+        check_console(browser)
+        browser.post("/url", {"url": "about:blank"})
+        demo.kill()
 
 
 def save_screenshot(browser: Browser, file: Path) -> None:
@@ -377,65 +348,67 @@ def save_screenshot(browser: Browser, file: Path) -> None:
     file.write_bytes(base64.b64decode(browser.devtools("Page.captureScreenshot", format="png")["data"]))
 
 
-def check_one_process(browser: Browser, binary: Path, work: Path, screenshot: Path | None) -> str:
-    command = [str(binary), "--dir", str(work / "demo"), "--admin", "127.0.0.1:0", "--partitions", "4", "--audit"]
-    with started([*command, "--poison", HTML_KEY], work / "demo.log") as demo, page_on_failure(browser):
-        url = demo.printed(r"^admin: (\S+)\n")
-        browser.post("/url", {"url": url})
-        browser.click(button("//*[@id='consumers']", "archive"))
-        check_html_key(browser, demo.printed(r"^token: (\S+)\n"))
-        check_consumers(browser, url)
-        find_stuck_key(browser)
-        if screenshot:
-            save_screenshot(browser, screenshot)
-        check_redrive(browser)
-        check_pauses(browser)
-        check_outage(browser, work / "demo" / "outage")
-        check_charts_and_console(browser)
-        demo.child.send_signal(signal.SIGINT)
-        counters = demo.printed(r"^(handled=.*)\n")
-        if not re.search(r"skipped=0 duplicated=0 reordered=0 .* redriven=[1-9]", counters):
-            raise CheckError(f"the demo lost, repeated or reordered records: {counters}")
-        browser.wait_for_text(HEALTH, "Unreachable")
-        return counters
+def test_a_parked_key_is_found_and_redriven(run: Run, browser: Browser, screenshot: Path | None) -> None:
+    command = [
+        run.example("incidents"),
+        "--dir",
+        str(run.folder / "demo"),
+        "--admin",
+        "127.0.0.1:0",
+        "--partitions",
+        "4",
+        "--audit",
+    ]
+    demo = run.start([*command, "--poison", HTML_KEY])
+    url = demo.printed(r"^admin: (\S+)\n")
+    browser.post("/url", {"url": url})
+    browser.click(button("//*[@id='consumers']", "archive"))
+    check_html_key(browser, demo.printed(r"^token: (\S+)\n"))
+    check_consumers(browser, url)
+    find_stuck_key(browser)
+    if screenshot:
+        save_screenshot(browser, screenshot)
+    check_redrive(browser)
+    check_pauses(browser)
+    check_outage(browser, run.folder / "demo" / "outage")
+    check_charts_and_console(browser)
+    demo.send_signal(signal.SIGINT)
+    counters = demo.printed(r"^(handled=.*)\n")
+    assert re.search(r"skipped=0 duplicated=0 reordered=0 .* redriven=[1-9]", counters), (
+        f"the demo lost, repeated or reordered records: {counters}"
+    )
+    browser.wait_for_text(HEALTH, "Unreachable")
+    print(counters)
 
 
 class Replicas:
     """The processes of one subscription on Kafka, by member name. The first one sends the events."""
 
-    def __init__(self, binary: Path, work: Path, topic: str, stack: contextlib.ExitStack) -> None:
-        self.binary, self.work, self.stack = binary, work, stack
-        self.log = f"kafka://{os.environ['PROCESSION_KAFKA']}/{topic}"
-        self.addresses = {name: self.reserve_port() for name in MEMBERS}
+    def __init__(self, run: Run, topic: str) -> None:
+        self.run, self.log = run, run.kafka.log(topic)
+        self.addresses = {name: run.free_address() for name in MEMBERS}
         self.running: dict[str, Process] = {}
-        self.outputs: list[Path] = []
-
-    def reserve_port(self) -> str:
-        """A server can bind the port, because this socket does not listen."""
-        reserved = self.stack.enter_context(socket.socket())
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{reserved.getsockname()[1]}"
+        self.started: list[Process] = []
 
     def start(self, name: str) -> None:
-        folder = self.work / f"demo-{MEMBERS.index(name)}"
-        command = [str(self.binary), "--dir", str(folder), "--log", self.log, "--partitions", "6"]
+        folder = self.run.folder / f"demo-{MEMBERS.index(name)}"
+        command = [self.run.example("incidents"), "--dir", str(folder), "--log", self.log, "--partitions", "6"]
         command += ["--member-name", name, "--admin", self.addresses[name]]
         command += [f"--peer={address}" for address in self.addresses.values()]
         command.append("--hang" if name == MEMBERS[0] else "--no-traffic")
-        self.outputs.append(self.work / f"replica-{len(self.outputs)}.log")
-        self.running[name] = self.stack.enter_context(started(command, self.outputs[-1], PROCESSION_ADMIN_TOKEN=TOKEN))
+        self.running[name] = self.run.start(command, PROCESSION_ADMIN_TOKEN=TOKEN)
+        self.started.append(self.running[name])
         self.running[name].printed(r"^admin: (\S+)\n")
 
     def stop(self, name: str) -> None:
         process = self.running.pop(name)
-        process.child.send_signal(signal.SIGINT)
+        process.send_signal(signal.SIGINT)
         process.printed(r"^(handled=.*)\n")
-        process.child.wait(WAIT_SECONDS)
+        process.wait(WAIT_SECONDS)
 
     def hung_turns(self) -> int:
         """How many turns of the hung key have started, in all processes so far."""
-        return sum(output.read_text(errors="replace").count(f"hang: {HUNG_KEY}") for output in self.outputs)
+        return sum(it.text().count(f"hang: {HUNG_KEY}") for it in self.started)
 
     def open_page(self, browser: Browser, name: str, fragment: str = "") -> None:
         browser.post("/url", {"url": "about:blank"})
@@ -443,7 +416,10 @@ class Replicas:
 
 
 def wait_for_balance(browser: Browser) -> None:
-    owned = [f"count(//*[@id='partitions']//tr[td[3]='{name}'][not(.//span[.='Unknown' or .='Draining'])])" for name in MEMBERS]
+    owned = [
+        f"count(//*[@id='partitions']//tr[td[3]='{name}'][not(.//span[.='Unknown' or .='Draining'])])"
+        for name in MEMBERS
+    ]
     browser.wait_for_text(f"concat({', '.join(owned)})", "222")
 
 
@@ -458,8 +434,7 @@ def pause_hung_key(browser: Browser, replicas: Replicas, screenshot: Path | None
     browser.wait_for_text(EXPLANATION, "may hang")
     browser.wait_for_text(OWNER, owner)
     browser.wait_for_text(MEMBERS_TABLE, MEMBERS[2])
-    if browser.text("count(//b)") != "0":
-        raise CheckError("a member name was parsed as HTML")
+    assert browser.text("count(//b)") == "0", "a member name was parsed as HTML"
     if screenshot:
         save_screenshot(browser, screenshot)
     browser.click(button(EXPLANATION, "Pause key"))
@@ -496,85 +471,24 @@ def seek_back(browser: Browser) -> None:
     browser.wait_for_text("//*[@id='seek-partitions']", "back ")
 
 
-def check_replicas(browser: Browser, binary: Path, work: Path, screenshot: Path | None) -> str:
-    with contextlib.ExitStack() as stack:
-        replicas = Replicas(binary, work, "permits" if screenshot else f"{work.name}-permits", stack)
-        stack.enter_context(page_on_failure(browser))
-        for name in reversed(MEMBERS):
-            replicas.start(name)
-        pause_hung_key(browser, replicas, screenshot)
-        before = replicas.hung_turns()
-        restart_each(browser, replicas)
-        seek_back(browser)
-        browser.post("/refresh", {})
-        browser.wait_for_text(STATE, "paused")
-        if before == 0 or replicas.hung_turns() != before:
-            raise CheckError(f"the key had {before} turns before its pause, and has {replicas.hung_turns()} now")
-        browser.click(button(EXPLANATION, "Resume key"))
-        browser.wait_for_text(TOAST, "Resume key: done")
-        wait_for("a turn of the resumed key", lambda: replicas.hung_turns() > before)
-        check_charts_and_console(browser)
-        return f"replicas={len(MEMBERS)} restarts={len(replicas.outputs) - len(MEMBERS)} turns_while_paused=0"
-
-
-@contextlib.contextmanager
-def page_on_failure(browser: Browser) -> Iterator[None]:
-    try:
-        yield
-    except CheckError:
-        print(browser.text("//header"), browser.text("//main"), browser.text(TOAST), file=sys.stderr)
-        print(browser.post("/se/log", {"type": "browser"}), file=sys.stderr)
-        raise
-
-
-def check(binary: Path, has_replicas: bool, screenshot: Path | None, work: Path) -> str:
-    with started(["chromedriver", "--port=0"], work / "driver.log") as driver:
-        browser = Browser(driver.printed(r"started successfully on port (\d+)"), work / "profile")
-        # In a narrower window, the parked key's error is cut off before its temporary path.
-        width = 1180 if screenshot else 1280
-        browser.devtools("Emulation.setDeviceMetricsOverride", width=width, height=1028, deviceScaleFactor=1, mobile=False)
-        if has_replicas:
-            return check_replicas(browser, binary, work, screenshot)
-        counters = check_one_process(browser, binary, work, screenshot)
-        browser.post("/url", {"url": "about:blank"})
-        check_tenants(browser, binary, work)
-        check_outbox(browser, binary.with_name("held_outbox"), work)
-        return counters
-
-
-def build(features: str) -> Path:
-    examples = ["--example", "incidents", "--example", "held_outbox"]
-    subprocess.run(["cargo", "build", "--quiet", "--features", features, *examples], cwd=ROOT, check=True)
-    return ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/examples/incidents"
-
-
-def install_browser() -> None:
-    if not shutil.which("chromedriver"):
-        subprocess.run(["apt-get", "update", "-q"], check=True)
-        packages = ["chromium", "chromium-driver", "fonts-liberation"]
-        subprocess.run(["apt-get", "install", "-y", "-q", "--no-install-recommends", *packages], check=True)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--binary", type=Path, help="the built `incidents` example")
-    parser.add_argument("--screenshot", type=Path, help="save the page as a PNG file; adds a minute. Use a new broker")
-    parser.add_argument("--replicas", action="store_true", help="check three processes on Kafka")
-    args = parser.parse_args()
-    if args.replicas and "PROCESSION_KAFKA" not in os.environ:
-        parser.error("--replicas needs a broker; run it with `scripts/kafka run --`")
-    if args.screenshot:
+def test_a_pause_survives_the_restart_of_all_replicas(run: Run, browser: Browser, screenshot: Path | None) -> None:
+    """The key is found from a replica that does not own it, and starts no turn until it is resumed."""
+    if screenshot:
         MEMBERS[2] = "web-3"  # The manual shows ordinary names.
-    # Run the `finally` blocks, which stop the children.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    install_browser()
-    binary = args.binary.resolve() if args.binary else build("admin,sqlite,kafka" if args.replicas else "admin,sqlite")
-    with tempfile.TemporaryDirectory(prefix="page-", ignore_cleanup_errors=True) as work:
-        try:
-            print("page=ok", check(binary, args.replicas, args.screenshot, Path(work)))
-        except CheckError as error:
-            sys.exit(f"check-page: {error}")
-
-
-if __name__ == "__main__":
-    main()
+    replicas = Replicas(run, "permits" if screenshot else unique("permits-"))
+    for name in reversed(MEMBERS):
+        replicas.start(name)
+    pause_hung_key(browser, replicas, screenshot)
+    before = replicas.hung_turns()
+    restart_each(browser, replicas)
+    seek_back(browser)
+    browser.post("/refresh", {})
+    browser.wait_for_text(STATE, "paused")
+    assert before != 0 and replicas.hung_turns() == before, (
+        f"the key had {before} turns before its pause, and has {replicas.hung_turns()} now"
+    )
+    browser.click(button(EXPLANATION, "Resume key"))
+    browser.wait_for_text(TOAST, "Resume key: done")
+    wait_until(lambda: replicas.hung_turns() > before, "a turn of the resumed key", WAIT_SECONDS)
+    check_charts_and_console(browser)
+    print(f"replicas={len(MEMBERS)} restarts={len(replicas.started) - len(MEMBERS)} turns_while_paused=0")

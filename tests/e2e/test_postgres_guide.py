@@ -1,34 +1,24 @@
-#!/usr/bin/env python3
-"""Follows the PostgreSQL guides without Rust, with their own commands and calls.
+"""Follows the PostgreSQL guides without Rust, with their own commands and calls."""
 
-    scripts/postgres run -- scripts/check-postgres [--binary PROCESSION] [STEP...]
-
-drivers    psycopg, asyncpg, node-postgres and pgx send awkward records, which must arrive unchanged. Needs npm and go.
-guide      From an empty database to a trigger, a sidecar and retention, and then a test database from a dump.
-alembic    Alembic installs the tables, and then proposes no change.
-full_disk  A backlog of 60 MB is delivered with 50 MB free. Needs root, and waits minutes for autovacuum.
-"""
-
-import argparse
 import base64
 import json
-import os
 import re
 import shutil
-import subprocess
-import sys
-import tempfile
-import threading
-import time
 import uuid
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
-GUIDE = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("postgres", "postgres-operations"))
+import pytest
+from harness.guides import Guide
+from harness.processes import wait_until
+from harness.run import Run
+from harness.servers import unique
+from harness.tools import npm_install, pip_install
+from harness.web import Request, serving
+
+GUIDE = Guide.read("postgres", "postgres-operations")
+PACKAGES = ["psycopg[binary]", "asyncpg", "alembic"]
 
 TEXTS = [r"CORP\101", r"\x41", "a\\", "", "o'; --\"%s $1", " é😀\r\n\t", "NULL", "007"]
 BYTES = [it.hex() for it in (bytes(range(256)), b"", rb"\101\x41")]
@@ -91,181 +81,135 @@ with sqlalchemy.create_engine(os.environ["DATABASE"].replace("postgres:", "postg
     context.configure(connection=it, target_metadata=sqlalchemy.MetaData(), include_name=include_name)
     context.run_migrations()
 """
+DRIVERS = {
+    "psycopg": (
+        PYTHON.replace("CONNECT", 'psycopg.connect(os.environ["DATABASE"], autocommit=True)'),
+        "python3 send.py",
+    ),
+    "asyncpg": (PYTHON.replace("CONNECT", 'await asyncpg.connect(os.environ["DATABASE"])'), "python3 send.py"),
+    "node-postgres": (NODE, "node send.mjs"),
+    "pgx": (GO, "go mod init send; go get github.com/jackc/pgx/v5; go run send.go"),
+}
 
 
-def main() -> None:
-    steps = {it.__name__: it for it in (drivers, guide, alembic, full_disk)}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--binary", type=Path)
-    parser.add_argument("steps", nargs="*", default=list(steps))
-    args = parser.parse_args()
-    if not steps.keys() >= set(args.steps):
-        parser.error(f"the steps are {', '.join(steps)}")
-    if args.binary is None:
-        subprocess.run(["cargo", "build", "-q", "--features=cli,postgres", "--bin=procession"], cwd=ROOT, check=True)
-    binary = (args.binary or TARGET / "debug/procession").resolve()
-    programs = Path(os.environ["PROCESSION_POSTGRES_STATE"], "bin").resolve()
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
-        Path("procession").symlink_to(binary)
-        os.environ["PATH"] = f"{folder}:{folder}/venv/bin:{programs}:{os.environ['PATH']}"
-        if {"drivers", "alembic"} & set(args.steps):
-            shell("python3 -m venv venv; venv/bin/pip -q install --no-compile 'psycopg[binary]' asyncpg alembic")
-        for name in args.steps:
-            steps[name]()
-            print(f"{name}: passed", flush=True)
+@pytest.fixture(autouse=True)
+def database(run: Run) -> None:
+    """The guide's commands find a new database, and the client programs of the server's version."""
+    run.environment["DATABASE"] = run.postgres.new_database()
+    run.environment["PATH"] = f"{run.postgres.variable('STATE')}/bin:{run.environment['PATH']}"
 
 
-def drivers() -> None:
-    shell("npm install --silent --prefix . pg@8")
-    url = 'os.environ["DATABASE"]'
-    programs = {
-        "psycopg": (PYTHON.replace("CONNECT", f"psycopg.connect({url}, autocommit=True)"), "python3 send.py"),
-        "asyncpg": (PYTHON.replace("CONNECT", f"await asyncpg.connect({url})"), "python3 send.py"),
-        "node-postgres": (NODE, "node send.mjs"),
-        "pgx": (GO, "go mod init send; go get github.com/jackc/pgx/v5; go run send.go"),
-    }
-    for driver, (source, command) in programs.items():
-        use_new_database()
-        shell('procession create "$DATABASE?log=orders" --partitions 1')
-        [(before, sql, after)] = re.findall(rf'^\| {driver} \| `(.*?)"(.*?)"(.*)` \|$', GUIDE, re.MULTILINE)
-        template = sql.replace("::text", "::{}").replace("::bytea", "::{}")
-        cases = [
-            {"sql": template.format(k, p), "keyType": k, "key": key, "payloadType": p, "payload": payload}
-            for k in KEYS for key in KEYS[k] for p in PAYLOADS for payload in PAYLOADS[p]
-        ]
-        Path("cases.json").write_text(json.dumps([{**it, "headers": HEADERS} for it in cases]))
-        Path(command.split()[-1]).write_text(source.replace("CALL", f"{before}sql{after}"))
-        shell(command)
-        lines = shell('procession cat "$DATABASE?log=orders" --json').split("\n")
-        for case, record in zip(cases, map(json.loads, lines), strict=True):
-            name, text = record["key"], record["payload"]
-            key = bytes.fromhex(name[4:]) if name.startswith("hex:") else name.encode()
-            payload = base64.b64decode(text) if record["payload_encoding"] == "base64" else text.encode()
-            for part, arrived in (("key", key), ("payload", payload)):
-                sent = bytes.fromhex(case[part]) if case[f"{part}Type"] == "bytea" else case[part].encode()
-                assert arrived == sent, (case, record)
-            assert dict(record["headers"]) == HEADERS, record
-        print(f"{driver}: {len(cases)} records arrived unchanged", flush=True)
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_awkward_records_arrive_unchanged(run: Run, driver: str) -> None:
+    pip_install(*PACKAGES)
+    npm_install("pg@8")
+    source, command = DRIVERS[driver]
+    run.shell('procession create "$DATABASE?log=orders" --partitions 1')
+    [(before, call, after)] = re.findall(rf'^\| {driver} \| `(.*?)"(.*?)"(.*)` \|$', GUIDE.text, re.MULTILINE)
+    template = call.replace("::text", "::{}").replace("::bytea", "::{}")
+    cases = [
+        {"sql": template.format(k, p), "keyType": k, "key": key, "payloadType": p, "payload": payload}
+        for k in KEYS
+        for key in KEYS[k]
+        for p in PAYLOADS
+        for payload in PAYLOADS[p]
+    ]
+    (run.folder / "cases.json").write_text(json.dumps([{**it, "headers": HEADERS} for it in cases]))
+    (run.folder / command.split()[-1]).write_text(source.replace("CALL", f"{before}sql{after}"))
+    # The first Go build can take minutes.
+    run.start(["bash", "-ec", command]).ended(seconds=None)
+    lines = run.shell('procession cat "$DATABASE?log=orders" --json').lines()
+    for case, record in zip(cases, map(json.loads, lines), strict=True):
+        name, text = record["key"], record["payload"]
+        key = bytes.fromhex(name[4:]) if name.startswith("hex:") else name.encode()
+        payload = base64.b64decode(text) if record["payload_encoding"] == "base64" else text.encode()
+        for part, arrived in (("key", key), ("payload", payload)):
+            sent = bytes.fromhex(case[part]) if case[f"{part}Type"] == "bytea" else case[part].encode()
+            assert arrived == sent, (case, record)
+        assert dict(record["headers"]) == HEADERS, record
+    print(f"{driver}: {len(cases)} records arrived unchanged")
 
 
-def guide() -> None:
-    use_new_database()
-    create, consume = blocks("Set up without Rust")
-    shell(create)
-    psql("CREATE TABLE orders (id INT PRIMARY KEY, customer UUID);" + blocks("Send from a trigger")[0])
+def test_the_guide_works_as_printed(run: Run) -> None:
+    """From an empty database to a trigger, a sidecar and retention, and then a test database from a dump."""
+    create, consume = GUIDE.blocks("Set up without Rust")
+    run.shell(create)
+    sql(run, "CREATE TABLE orders (id INT PRIMARY KEY, customer UUID);" + GUIDE.blocks("Send from a trigger")[0])
     insert = f"INSERT INTO orders SELECT n, '{uuid.uuid4()}' FROM generate_series(0, 99) n"
-    with sidecar(consume) as bodies:
-        psql(insert)
-        until("the orders arrive in order", lambda: [json.loads(it)["id"] for it in bodies] == list(range(100)))
-        psql(blocks("Send from any language")[0])
-        until("the record arrives", lambda: bodies[100:] == [b'{"paid": true}'])
-        psql("DELETE FROM orders WHERE id = 7")
-        until("the delete arrives", lambda: [json.loads(it)["id"] for it in bodies[101:]] == [7])
-        assert "older than 30d or beyond 50GiB" in shell(blocks("Retention")[0])
-        shell('procession retention "$DATABASE?log=billing-parked" --retain-for 30d')
-        shell('procession retention "$DATABASE?log=orders" --retain-for 3s')
+    with sidecar(run, consume) as accepted:
+        sql(run, insert)
+        wait_until(lambda: ids(accepted) == list(range(100)), "the orders in order", seconds=60)
+        sql(run, GUIDE.blocks("Send from any language")[0])
+        wait_until(lambda: [it.body for it in accepted[100:]] == [b'{"paid": true}'], "the record", seconds=60)
+        sql(run, "DELETE FROM orders WHERE id = 7")
+        wait_until(lambda: ids(accepted[101:]) == [7], "the delete", seconds=60)
+        assert "older than 30d or beyond 50GiB" in run.shell(GUIDE.blocks("Retention")[0]).output.read_text()
+        run.shell('procession retention "$DATABASE?log=billing-parked" --retain-for 30d')
+        run.shell('procession retention "$DATABASE?log=orders" --retain-for 3s')
         left = "SELECT count(*) FROM procession_log_records JOIN procession_logs ON id = log WHERE name = 'orders'"
-        until("the sidecar applies the new limit", lambda: psql(left) == "0")
-    use_new_database("NEW")
-    shell(blocks("Set up a test database")[0])
-    os.environ["DATABASE"] = os.environ["NEW"]
-    shell(create.splitlines()[-1])
-    with sidecar(consume) as bodies:
-        psql(insert)
-        until("the test database delivers", lambda: [json.loads(it)["id"] for it in bodies] == list(range(100)))
+        wait_until(lambda: sql(run, left) == ["0"], "the sidecar to apply the new limit", seconds=60)
+    run.environment["NEW"] = run.postgres.new_database()
+    run.shell(GUIDE.blocks("Set up a test database")[0])
+    run.environment["DATABASE"] = run.environment["NEW"]
+    run.shell(create.splitlines()[-1])
+    with sidecar(run, consume) as accepted:
+        sql(run, insert)
+        wait_until(lambda: ids(accepted) == list(range(100)), "the test database to deliver", seconds=60)
 
 
-def alembic() -> None:
-    use_new_database()
-    upgrade, include_name = blocks("Use your own migration tool")
-    shell("procession migrate --print > procession.sql; alembic init steps")
-    Path("steps/env.py").write_text(include_name + ALEMBIC_ENV)
-    Path("steps/versions/a.py").write_text(f"from alembic import op\nrevision, down_revision = 'a', None\n{upgrade}")
-    shell("alembic upgrade head; alembic check")
-    psql(blocks("Send from any language")[0])
-    assert "up to date" in shell('procession migrate "$DATABASE"')
+def test_alembic_installs_the_tables_and_proposes_no_change(run: Run) -> None:
+    pip_install(*PACKAGES)
+    upgrade, include_name = GUIDE.blocks("Use your own migration tool")
+    run.shell("procession migrate --print > procession.sql; alembic init steps")
+    (run.folder / "steps/env.py").write_text(include_name + ALEMBIC_ENV)
+    (run.folder / "steps/versions/a.py").write_text(
+        f"from alembic import op\nrevision, down_revision = 'a', None\n{upgrade}"
+    )
+    run.shell("alembic upgrade head; alembic check")
+    sql(run, GUIDE.blocks("Send from any language")[0])
+    assert "up to date" in run.shell('procession migrate "$DATABASE"').output.read_text()
 
 
-def full_disk() -> None:
-    server, records = os.environ["PROCESSION_POSTGRES"], 32_000
-    with ExitStack() as stack:
-        volume, space = stack.enter_context(tempfile.TemporaryDirectory()), f"small_{uuid.uuid4().hex}"
-        shell(f"mount -t tmpfs -o size=200m tmpfs {volume}; chown nobody {volume}")
-        stack.callback(shell, f"umount --lazy {volume}")
-        psql(f"CREATE TABLESPACE {space} LOCATION '{volume}'", server)
-        stack.callback(psql, f"DROP TABLESPACE {space}", server)
-        stack.callback(psql, f"DROP DATABASE {use_new_database(options=f'TABLESPACE {space}')} (FORCE)", server)
-        shell(blocks("Set up without Rust")[0].splitlines()[-1])
-        psql(f"""SELECT count(procession_send_record('orders', n % 100, rpad(n::TEXT, 1875)))
-            FROM generate_series(1, {records}) n""")
-        # The files of a new database are sparse until then.
-        psql("CHECKPOINT")
-        Path(volume, "other").write_bytes(bytes(shutil.disk_usage(volume).free - 50_000_000))
-        with sidecar(blocks("Set up without Rust")[1]) as bodies:
-            until("some records arrive", lambda: len(bodies) > 0)
-            assert psql("SELECT EXISTS (SELECT FROM procession_log_staged)") == "t", "the backlog has fitted"
-            shell('procession retention "$DATABASE?log=orders" --retain-bytes 1MiB')
-            until("all records arrive", lambda: len(bodies) >= records, seconds=600)
-        expected = sorted(range(1, records + 1), key=lambda n: n % 100)
-        assert sorted(map(int, bodies), key=lambda n: n % 100) == expected
+def test_a_backlog_is_delivered_from_a_full_disk(run: Run) -> None:
+    """The backlog has 60 MB, and 50 MB are free. This needs root, and waits minutes for autovacuum."""
+    volume, name, records = run.new_folder(), unique("small_"), 32_000
+    run.shell(f"mount -t tmpfs -o size=200m tmpfs {volume}; chown nobody {volume}")
+    run.stack.callback(run.shell, f"umount --lazy {volume}")
+    run.postgres.psql(f"CREATE TABLESPACE {name} LOCATION '{volume}'")
+    run.stack.callback(run.postgres.psql, f"DROP TABLESPACE {name}")
+    run.environment["DATABASE"] = run.postgres.new_database(name, f"TABLESPACE {name}")
+    run.stack.callback(run.postgres.psql, f"DROP DATABASE {name} (FORCE)")
+    run.shell(GUIDE.blocks("Set up without Rust")[0].splitlines()[-1])
+    sql(
+        run,
+        f"""SELECT count(procession_send_record('orders', n % 100, rpad(n::TEXT, 1875)))
+        FROM generate_series(1, {records}) n""",
+    )
+    # The files of a new database are sparse until then.
+    sql(run, "CHECKPOINT")
+    Path(volume, "other").write_bytes(bytes(shutil.disk_usage(volume).free - 50_000_000))
+    with sidecar(run, GUIDE.blocks("Set up without Rust")[1]) as accepted:
+        wait_until(lambda: len(accepted) > 0, "some records", seconds=60)
+        assert sql(run, "SELECT EXISTS (SELECT FROM procession_log_staged)") == ["t"], "the backlog has fitted"
+        run.shell('procession retention "$DATABASE?log=orders" --retain-bytes 1MiB')
+        wait_until(lambda: len(accepted) >= records, "all records", seconds=600)
+    expected = sorted(range(1, records + 1), key=lambda n: n % 100)
+    assert sorted((int(it.body) for it in accepted), key=lambda n: n % 100) == expected
 
 
 @contextmanager
-def sidecar(command: str) -> Iterator[list[bytes]]:
-    """Runs the command beside a service, and yields the bodies that the service has received."""
-    bodies: list[bytes] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_POST(self) -> None:
-            bodies.append(self.rfile.read(int(self.headers["content-length"])))
-            self.send_response_only(204)
-            self.end_headers()
-
-    class Service(ThreadingHTTPServer):
-        request_queue_size = 256
-
-    with Service(("127.0.0.1", 0), Handler) as service:
-        threading.Thread(target=service.serve_forever, daemon=True).start()
-        os.environ["SERVICE"] = f"http://127.0.0.1:{service.server_port}/"
-        with subprocess.Popen(["bash", "-c", f"exec {command}"]) as process:
-            try:
-                yield bodies
-            finally:
-                process.terminate()
-        service.shutdown()
-    assert process.returncode == 0
+def sidecar(run: Run, command: str) -> Iterator[list[Request]]:
+    """Runs the command beside a service, and yields the requests that the service has received."""
+    port = run.free_port()
+    with serving(port, keep_alive=True) as accepted:
+        process = run.start(["bash", "-c", f"exec {command}"], SERVICE=f"http://127.0.0.1:{port}/")
+        yield accepted
+        assert process.stop() == 0
 
 
-def blocks(heading: str) -> list[str]:
-    return re.findall(r"```\w+\n(.*?)```", GUIDE.split(f"\n## {heading}\n")[1].split("\n## ")[0], re.DOTALL)
+def sql(run: Run, statement: str) -> list[str]:
+    return run.postgres.psql(statement, url=run.environment["DATABASE"])
 
 
-def use_new_database(variable: str = "DATABASE", options: str = "") -> str:
-    """Puts its URL in the environment, and returns its name."""
-    server, name = os.environ["PROCESSION_POSTGRES"], f"guide_{uuid.uuid4().hex}"
-    psql(f"CREATE DATABASE {name} {options}", server)
-    os.environ[variable] = f"{server.rpartition('/')[0]}/{name}"
-    return name
-
-
-def psql(sql: str, url: str = "") -> str:
-    return subprocess.check_output(["psql", "-qAtX", url or os.environ["DATABASE"], "-c", sql], text=True).strip()
-
-
-def shell(commands: str) -> str:
-    return subprocess.check_output(["bash", "-eo", "pipefail", "-c", commands], text=True).strip()
-
-
-def until(what: str, holds: Callable[[], bool], seconds: int = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out: {what}")
-        time.sleep(0.2)
-
-
-if __name__ == "__main__":
-    main()
+def ids(requests: list[Request]) -> list[int]:
+    return [json.loads(it.body)["id"] for it in requests]

@@ -1,23 +1,25 @@
-#!/usr/bin/env bash
-# Checks that a CLI with the feature `postgres-tls` accepts a server's certificate only if it is trusted.
-#
-#     scripts/postgres run -- scripts/check-postgres-tls BINARY
-set -euo pipefail
-cli=$1 home=$PROCESSION_POSTGRES_STATE/home
-url="${PROCESSION_POSTGRES/127.0.0.1/localhost}?log=orders&sslmode=verify-full"
+"""TLS between the CLI and PostgreSQL."""
 
-openssl req -x509 -newkey rsa:2048 -nodes -keyout "$home/data/server.key" -out "$home/data/server.crt" \
-    -subj /CN=localhost -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE 2>/dev/null
-chown --reference "$home/data" "$home/data/server.key"
-echo 'ssl = on' >>"$home/data/postgresql.conf"
-"$(dirname "$0")/postgres" restart --state "$PROCESSION_POSTGRES_STATE"
+import os
+from pathlib import Path
 
-trusted="$url&sslrootcert=$home/data/server.crt"
-printf 'order,step\na,paid\n' | "$cli" send "$trusted" --key order
-"$cli" cat "$trusted" | grep paid
-if output=$("$cli" cat "$url" 2>&1); then
-    echo "an unknown certificate was accepted" >&2
-    exit 1
-fi
-grep certificate <<<"$output"
-echo tls=ok
+import pytest
+from harness.run import Run
+from harness.tools import certify
+
+
+@pytest.mark.tls
+def test_only_a_trusted_certificate_is_accepted(run: Run) -> None:
+    postgres = run.private_postgres()
+    data = Path(postgres.variable("STATE"), "home/data")
+    certificate, key = certify(data / "server", "DNS:localhost")
+    os.chown(key, data.stat().st_uid, data.stat().st_gid)
+    postgres.psql("ALTER SYSTEM SET ssl = on")
+    postgres.control("restart")
+
+    unknown = postgres.log("orders").replace("127.0.0.1", "localhost") + "&sslmode=verify-full"
+    trusted = f"{unknown}&sslrootcert={certificate}"
+    run.cli("send", trusted, "--key", "order", given="order,step\na,paid\n")
+    assert "paid" in run.cli("cat", trusted).output.read_text()
+    refused = run.start([run.binary, "cat", unknown])
+    assert refused.wait() != 0 and "certificate" in refused.text()

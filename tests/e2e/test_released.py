@@ -1,39 +1,22 @@
-#!/usr/bin/env python3
-"""Checks that processes of each release keep working beside those of this tree.
-
-    scripts/postgres run -- scripts/kafka run -- scripts/check-released [--release COMMIT]
-
-Both share a log and its park log, with either starting first: a file log, a Kafka consumer group and, if the release
-has them, logs in PostgreSQL. Each sends, consumes, parks, redrives and discards, and the first is killed. The release's
-inbox, outbox, version checks and timers then use a database that this tree has migrated, also for logs.
-
-Each command that writes is also the first of this tree to open logs that the release has written.
+"""Processes of each release keep working beside those of this tree.
 
 A release is built from the git history, below target/released. A folder given with --old must have its `procession`,
 and in `examples/` its SQL programs from tests/compat/generate.
-
-Last line: checks=N   Exit code 1 if a record is lost or reordered, or a command fails.
 """
 
-import argparse
 import json
-import os
 import shutil
-import signal
 import sqlite3
 import subprocess
-import sys
-import tempfile
-import time
-import uuid
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
-PATIENCE_SECONDS = 120
+import pytest
+from harness.processes import Process, wait_until
+from harness.run import BACKENDS, Run
+from harness.tools import ROOT, TARGET, build
+
 KEYS = [f"key{n}" for n in range(16)]
 # Fails for the keys that have a file. Otherwise it appends the consumer's name and the record to `effects`.
 HANDLER = '[ ! -e "fail-$PROCESSION_KEY" ] || exit 65; echo "$MEMBER $(cat)" >>effects'
@@ -60,14 +43,6 @@ WRITES_EXCEPT_KAFKA = (
     "resize LOG --partitions=16",
     "retention LOG --retain-for=7d",
 )
-CREATE_TOPICS = """
-import java.util.*;
-import org.apache.kafka.clients.admin.*;
-class Create { public static void main(String[] args) throws Exception {
-  try (Admin admin = Admin.create(Map.<String, Object>of("bootstrap.servers", args[0]))) {
-    admin.createTopics(List.of(new NewTopic(args[1], 8, (short) 1), new NewTopic(args[2], 1, (short) 1))).all().get();
-} } }
-"""
 
 
 @dataclass(frozen=True)
@@ -86,53 +61,60 @@ RELEASES = {
 }
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--release", choices=RELEASES, help="check only this release")
-    parser.add_argument("--old", type=Path, help="that release's debug folder, instead of building it")
-    parser.add_argument("--new", type=Path, help="this tree's debug folder, instead of building it")
-    args = parser.parse_args()
-    if args.old and not args.release:
-        parser.error("--old needs --release")
-    # With an example, the dependencies get the features of the test build, and are not built again.
-    new = (args.new or build(ROOT, TARGET, ("file", "kafka", "postgres"), ("permits",))).resolve()
-    checks = 0
-    for name in [args.release] if args.release else RELEASES:
-        checks += check_release(name, (args.old or build_release(name)).resolve(), new)
-    print(f"checks={checks}")
-    return 0
+@pytest.fixture(scope="module")
+def old(pytestconfig: pytest.Config, release: str) -> Path:
+    """The release's build. The next release replaces it, so the tests are ordered by release."""
+    return pytestconfig.option.old or build_release(release)
 
 
-def check_release(name: str, old: Path, new: Path) -> int:
-    """Returns the number of checks."""
-    release, checks = RELEASES[name], 0
-    for backend in release.backends:
-        for label, first, second in (("old", old, new), ("new", new, old)):
-            with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-                Shared(Path(folder), backend, stack).check(first, second)
-            checks += 1
-            print(f"ok: {name}, {backend}, {label} first", flush=True)
-        checks += check_writes(backend, old, new)
-        print(f"ok: {name}, {backend}, commands that write", flush=True)
-    for database, check in (("sqlite", check_sqlite), ("postgres", check_postgres)):
-        check([old / "examples" / program for program in release.sql_programs])
-        checks += 1
-        print(f"ok: {name}, tables in {database}", flush=True)
-    return checks
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
 
 
-def check_writes(backend: str, old: Path, new: Path) -> int:
-    """Returns the number of checks. Each has new data, because the first write upgrades it."""
-    commands = WRITES if backend == "kafka" else WRITES + WRITES_EXCEPT_KAFKA
-    selected = [it for it in commands if backend == "postgres" or "DATABASE" not in it]
-    for command in selected:
-        with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-            shared = Shared(Path(folder), backend, stack)
-            values = shared.fill(old)
-            shared.run(new / "procession", *(values.get(word, word) for word in command.split()))
-    return len(selected)
+@pytest.fixture
+def shared(run: Run, release: str, backend: str) -> "Shared":
+    if backend not in RELEASES[release].backends:
+        pytest.skip("the release does not have this backend")
+    return Shared(run, backend)
+
+
+@pytest.mark.parametrize("first", ["old", "new"])
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_both_versions_share_a_log(shared: "Shared", old: Path, built: Path, first: str) -> None:
+    """Each sends, consumes, parks, redrives and discards, and the first is killed."""
+    shared.check(*((old, built) if first == "old" else (built, old)))
+
+
+@pytest.mark.parametrize(
+    ("backend", "command"),
+    [
+        (backend, command)
+        for backend in BACKENDS
+        for command in (WRITES if backend == "kafka" else WRITES + WRITES_EXCEPT_KAFKA)
+        if backend == "postgres" or "DATABASE" not in command
+    ],
+)
+def test_a_command_writes_to_the_logs_of_a_release(shared: "Shared", old: Path, built: Path, command: str) -> None:
+    """Each command has new data, because the first write upgrades it."""
+    values = shared.fill(old)
+    shared.cli(built, *(values.get(word, word) for word in command.split()))
+
+
+def test_a_release_uses_migrated_sqlite_tables(run: Run, release: str, old: Path) -> None:
+    with closing(sqlite3.connect(run.folder / "app.db")) as connection:
+        for file in migrations("sqlite"):
+            connection.executescript(file.read_text())
+    for program in RELEASES[release].sql_programs:
+        run.start([str(old / "examples" / program), f"sqlite://{run.folder}/app.db"]).ended()
+
+
+def test_a_release_uses_migrated_postgres_tables(run: Run, release: str, old: Path) -> None:
+    url = run.postgres.new_database()
+    files = [*migrations("postgres"), *sorted((ROOT / "backends/postgres/migrations").glob("*.sql"))]
+    run.postgres.psql(url=url, options=["--single-transaction", *(f"--file={file}" for file in files)])
+    for program in RELEASES[release].sql_programs:
+        run.start([str(old / "examples" / program), url]).ended()
 
 
 def build_release(name: str) -> Path:
@@ -149,48 +131,37 @@ def build_release(name: str) -> Path:
     # The releases share their compiled dependencies. Cargo could take the crates of one for those of another.
     for fingerprint in target.glob("debug/.fingerprint/procession*"):
         shutil.rmtree(fingerprint)
-    return build(tree, target, release.backends, release.sql_programs)
-
-
-def build(tree: Path, target: Path, backends: tuple[str, ...], examples: tuple[str, ...]) -> Path:
-    command = ["cargo", "build", "--quiet", "--workspace", "--bin=procession", f"--target-dir={target}"]
-    command += [f"--features=cli,{','.join(backends)}", *(f"--example={name}" for name in examples)]
-    subprocess.run(command, cwd=tree, check=True)
-    return target / "debug"
+    selection = [f"--features=cli,{','.join(release.backends)}", *(f"--example={it}" for it in release.sql_programs)]
+    return build("--workspace", *selection, tree=tree, target=target)
 
 
 class Shared:
     """One log and its park log, which two versions use at once."""
 
-    def __init__(self, folder: Path, backend: str, stack: ExitStack) -> None:
-        self.folder, self.stack = folder, stack
+    def __init__(self, run: Run, backend: str) -> None:
+        self.run, self.folder = run, run.folder
         self.log, self.park = "orders", "parked"
         self.options: list[str] = []
         self.sent = 0
         if backend == "kafka":
-            brokers = os.environ["PROCESSION_KAFKA"]
-            topics = [f"{name}-{uuid.uuid4().hex}" for name in (self.log, self.park)]
-            (folder / "Create.java").write_text(CREATE_TOPICS)
-            libraries = os.environ["PROCESSION_KAFKA_LIBS"] + "/*"
-            self.run("java", "-cp", libraries, "Create.java", brokers, *topics)
-            self.log, self.park = (f"kafka://{brokers}/{topic}" for topic in topics)
+            topics = run.kafka.new_topic(8), run.kafka.new_topic(1)
+            self.log, self.park = map(run.kafka.log, topics)
             self.options = ["-X", "session.timeout.ms=10000", "-X", "heartbeat.interval.ms=500"]
         elif backend == "postgres":
             # The first version creates the tables. If that is the release, they are upgraded while it consumes.
-            url = create_database()
+            url = run.postgres.new_database()
             self.log, self.park = (f"{url}?log={name}" for name in (self.log, self.park))
-        (folder / "effects").touch()
+        (self.folder / "effects").touch()
 
     def check(self, first: Path, second: Path) -> None:
         self.send(first)
         victim = self.consume(first, "first")
-        self.wait("the first member", lambda: self.has_finished(KEYS))
+        wait_until(lambda: self.has_finished(KEYS), "the first member")
         survivor = self.consume(second, "second")
         while not any(member == "second" for member, _, _ in self.effects()):
-            if self.sent > 200:
-                sys.exit("the second member got no partition")
+            assert self.sent <= 200, "the second member got no partition"
             self.send(second)
-            self.wait("both members", lambda: self.has_finished(KEYS))
+            wait_until(lambda: self.has_finished(KEYS), "both members")
 
         # Each version redrives and discards keys that either may have parked.
         healthy, failing = KEYS[:4], KEYS[4:]
@@ -201,62 +172,57 @@ class Shared:
         self.send(second)
         for tool in (first, second):
             self.wait_for_parked(tool, 2 * len(failing))
-        self.wait("the healthy keys", lambda: self.has_finished(healthy))
+        wait_until(lambda: self.has_finished(healthy), "the healthy keys")
         for index, key in enumerate(failing):
             (self.folder / f"fail-{key}").unlink()
             command = ["redrive"] if index < 6 else ["discard", "--yes"]
-            self.run((first, second)[index % 2] / "procession", "parked", *command, "--log", self.park, key)
+            self.cli((first, second)[index % 2], "parked", *command, "--log", self.park, key)
         self.wait_for_parked(second, 0)
         self.send(first)
-        self.wait("the redrives", lambda: self.has_finished(KEYS))
+        wait_until(lambda: self.has_finished(KEYS), "the redrives")
 
         victim.kill()
         self.send(second)
-        self.wait("the takeover", lambda: self.has_finished(KEYS))
-        survivor.send_signal(signal.SIGTERM)
-        if survivor.wait(PATIENCE_SECONDS):
-            sys.exit("the second member did not shut down cleanly")
+        wait_until(lambda: self.has_finished(KEYS), "the takeover")
+        assert survivor.stop() == 0, "the second member did not shut down cleanly"
         for key in KEYS:
             # The kill repeats records, so only first runs are compared.
             ran = list(dict.fromkeys(n for _, of, n in self.effects() if of == key))
             expected = [n for n in range(self.sent) if (key, n) not in dropped]
-            if ran != expected:
-                sys.exit(f"{key} ran {ran} instead of {expected}")
+            assert ran == expected, f"{key} ran {ran} instead of {expected}"
 
     def fill(self, tool: Path) -> dict[str, str]:
         """Leaves a parked key, a dead letter and unread records. Returns the values for `WRITES`."""
-        cli, name = tool / "procession", self.log[-6:]
+        name = self.log[-6:]
         for key in KEYS[:2]:
             (self.folder / f"fail-{key}").touch()
         (self.folder / "row").write_text('{"key": "key2"}')
         self.send(tool)
-        self.run(cli, "consume", self.log, "--subscription", name, "--until-end", "--park", self.park, "--exec", HANDLER)
-        self.run(cli, "parked", "release", "--log", self.park, "key1")
+        self.cli(
+            tool, "consume", self.log, "--subscription", name, "--until-end", "--park", self.park, "--exec", HANDLER
+        )
+        self.cli(tool, "parked", "release", "--log", self.park, "key1")
         self.send(tool)
-        unread = json.loads(self.run(cli, "cat", self.log, "--key=key2", "--json").splitlines()[-1])
+        unread = json.loads(self.cli(tool, "cat", self.log, "--key=key2", "--json").splitlines()[-1])
         return {
             "LOG": self.log,
             "PARK": self.park,
             "NAME": name,
             "DATABASE": self.log.partition("?")[0],
-            "LETTER": json.loads(self.run(cli, "parked", "list", "--log", self.park, "--json"))["place"],
+            "LETTER": json.loads(self.cli(tool, "parked", "list", "--log", self.park, "--json"))["place"],
             "PARTITION": str(unread["partition"]),
             "OFFSET": str(unread["offset"]),
         }
 
     def send(self, tool: Path) -> None:
         rows = "".join(json.dumps({"key": key, "n": self.sent}) + "\n" for key in KEYS)
-        self.run(tool / "procession", "send", self.log, "--key=key", stdin=rows)
+        self.cli(tool, "send", self.log, "--key=key", given=rows)
         self.sent += 1
 
-    def consume(self, tool: Path, member: str) -> subprocess.Popen[bytes]:
+    def consume(self, tool: Path, member: str) -> Process:
         command = [str(tool / "procession"), "consume", self.log, "--subscription", self.log[-6:]]
         command += ["--park", self.park, "--exec", HANDLER, *self.options]
-        environment = {**os.environ, "MEMBER": member}
-        process = subprocess.Popen(command, cwd=self.folder, env=environment, stderr=subprocess.DEVNULL)
-        self.stack.enter_context(process)
-        self.stack.callback(process.kill)
-        return process
+        return self.run.start(command, MEMBER=member)
 
     def effects(self) -> list[tuple[str, str, int]]:
         lines = [line.split(" ", 1) for line in (self.folder / "effects").read_text().split("\n")[:-1]]
@@ -271,56 +237,11 @@ class Shared:
             listed = subprocess.run(command, cwd=self.folder, capture_output=True, check=False)
             return sum(json.loads(line)["letters"] for line in listed.stdout.splitlines())
 
-        self.wait(f"{records} parked records", lambda: count() == records)
+        wait_until(lambda: count() == records, f"{records} parked records")
 
-    def wait(self, what: str, is_done: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not is_done():
-            if time.monotonic() > deadline:
-                sys.exit(f"timed out waiting for {what} on {self.log}")
-            time.sleep(0.2)
-
-    def run(self, *command: str | Path, stdin: str = "") -> str:
-        done = subprocess.run(
-            command, cwd=self.folder, input=stdin, text=True, capture_output=True, check=False
-        )
-        if done.returncode:
-            sys.exit(f"{command} failed: {done.stderr}")
-        return done.stdout
+    def cli(self, tool: Path, *arguments: str, given: str = "") -> str:
+        return self.run.start([str(tool / "procession"), *arguments], given).ended().output.read_text()
 
 
 def migrations(database: str) -> list[Path]:
     return sorted((ROOT / "extensions/sql/migrations" / database).glob("*.sql"))
-
-
-def check_sqlite(programs: list[Path]) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        with closing(sqlite3.connect(f"{folder}/app.db")) as connection:
-            for file in migrations("sqlite"):
-                connection.executescript(file.read_text())
-        for program in programs:
-            subprocess.run([program, f"sqlite://{folder}/app.db"], check=True)
-
-
-def check_postgres(programs: list[Path]) -> None:
-    url = create_database()
-    files = [*migrations("postgres"), *sorted((ROOT / "backends/postgres/migrations").glob("*.sql"))]
-    psql(url, "--single-transaction", *(f"--file={file}" for file in files))
-    for program in programs:
-        subprocess.run([program, url], check=True)
-
-
-def create_database() -> str:
-    """Returns the URL of a new, empty database."""
-    server, name = os.environ["PROCESSION_POSTGRES"], f"released_{uuid.uuid4().hex}"
-    psql(server, f"--command=CREATE DATABASE {name}")
-    return f"{server.rpartition('/')[0]}/{name}"
-
-
-def psql(url: str, *arguments: str) -> None:
-    command = ["psql", "--quiet", "--set=ON_ERROR_STOP=1", url, *arguments]
-    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

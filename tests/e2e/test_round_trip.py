@@ -1,70 +1,40 @@
-#!/usr/bin/env bash
-# Sends three records with an installed CLI and consumes them, with no environment variables except PATH.
-#
-#     scripts/check-round-trip BINARY file|postgres|kafka|kafka-tls|kafka-roots
-#
-# Run it under `scripts/postgres run --` or `scripts/kafka run --` for those backends. `kafka-roots` takes the broker's
-# certificate from SSL_CERT_FILE, and then from the system's roots in a private mount namespace, which needs root.
-set -euo pipefail
-usage() {
-    echo "usage: scripts/check-round-trip BINARY file|postgres|kafka|kafka-tls|kafka-roots" >&2
-    exit 2
-}
-[ $# = 2 ] || usage
-cli=(timeout 120 env -i PATH=/usr/bin:/bin "$1")
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-# The broker's user `writer` has access to topics and groups with this prefix.
-name=open-$RANDOM
+"""Sends and consumes three records, with no environment variables except PATH, to check an installed CLI."""
 
-create_topic() {
-    cat >"$work/CreateTopic.java" <<'JAVA'
-import java.util.*;
-import org.apache.kafka.clients.admin.*;
+import re
 
-class CreateTopic {
-    public static void main(String[] args) throws Exception {
-        try (var admin = Admin.create(Map.<String, Object>of("bootstrap.servers", args[0]))) {
-            admin.createTopics(List.of(new NewTopic(args[1], 1, (short) 1))).all().get();
-        }
-    }
-}
-JAVA
-    java -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$PROCESSION_KAFKA_LIBS/*" \
-        "$work/CreateTopic.java" "$PROCESSION_KAFKA" "$name"
-}
+import pytest
+from harness.run import BACKENDS, Run
+from harness.servers import unique
 
-create_secure_topic() {
-    create_topic
-    log=("kafka://$PROCESSION_KAFKA_SECURE/$name" -X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-256
-        -X sasl.username=writer -X sasl.password=writer-secret)
-}
+LOGIN = [
+    "security.protocol=SASL_SSL",
+    "sasl.mechanism=SCRAM-SHA-256",
+    "sasl.username=writer",
+    "sasl.password=writer-secret",
+]
 
-case $2 in
-    file) log=("$work/orders") ;;
-    postgres) log=("$PROCESSION_POSTGRES?log=$name") ;;
-    kafka)
-        create_topic
-        log=("kafka://$PROCESSION_KAFKA/$name")
-        ;;
-    kafka-tls)
-        create_secure_topic
-        log+=(-X "ssl.ca.location=$PROCESSION_KAFKA_CA")
-        ;;
-    kafka-roots)
-        create_secure_topic
-        (! "${cli[@]}" cat "${log[@]}") 2>&1 | grep -F certificate
-        timeout 120 env -i PATH=/usr/bin:/bin "SSL_CERT_FILE=$PROCESSION_KAFKA_CA" "$1" cat "${log[@]}"
-        # shellcheck disable=SC2016 # For the inner shell.
-        cli=(unshare --mount --propagation private sh -ec '
-            mount --bind -o ro "$PROCESSION_KAFKA_CA" /etc/ssl/certs/ca-certificates.crt
-            exec "$@"' - "${cli[@]}")
-        ;;
-    *) usage ;;
-esac
 
-"${cli[@]}" --version
-printf 'order,step\n7,placed\n7,paid\n7,shipped\n' | "${cli[@]}" send "${log[@]}" --key order
-"${cli[@]}" consume "${log[@]}" --subscription "$name" --until-end | tee "$work/consumed"
-[ "$(grep -oE 'placed|paid|shipped' "$work/consumed" | xargs)" = "placed paid shipped" ]
-echo "$2=ok"
+@pytest.mark.parametrize("backend", [*BACKENDS, "kafka-tls", "kafka-roots"])
+def test_records_return_in_order(run: Run, backend: str) -> None:
+    """`kafka-roots` trusts the broker through SSL_CERT_FILE, and then through the system's roots, which needs root."""
+    run.environment = {"PATH": "/usr/bin:/bin"}
+    cli = [run.binary]
+    if backend in BACKENDS:
+        log = [run.new_log(backend)]
+    else:
+        log = [f"kafka://{run.kafka.variable('SECURE')}/{run.kafka.new_topic(1)}", *(f"-X{it}" for it in LOGIN)]
+    if backend == "kafka-tls":
+        log += ["-X", f"ssl.ca.location={run.kafka.variable('CA')}"]
+    elif backend == "kafka-roots":
+        roots = run.kafka.variable("CA")
+        assert "certificate" in run.cli("cat", *log, code=1).text()
+        run.start([*cli, "cat", *log], SSL_CERT_FILE=roots).ended()
+        # Only this process sees the mount.
+        mount = 'mount --bind -o ro "$0" /etc/ssl/certs/ca-certificates.crt; exec "$@"'
+        cli = ["unshare", "--mount", "--propagation", "private", "sh", "-ec", mount, roots, *cli]
+
+    print(run.start([*cli, "--version"]).ended().text(), end="")
+    run.start([*cli, "send", *log, "--key", "order"], "order,step\n7,placed\n7,paid\n7,shipped\n").ended()
+    # The broker's user `writer` has access to groups with this prefix.
+    consumer = run.start([*cli, "consume", *log, "--subscription", unique("open-"), "--until-end"]).ended()
+    assert re.findall("placed|paid|shipped", consumer.output.read_text()) == ["placed", "paid", "shipped"]

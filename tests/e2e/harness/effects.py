@@ -1,83 +1,23 @@
-"""What the kill-* scripts share: building a program, killing it, and checking its effects."""
+"""Reads what a program has done, and compares that with the events that it was given."""
 
-import argparse
 import csv
-import os
-import random
-import signal
-import subprocess
-import sys
-import threading
+import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import NoReturn
+from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+from .tools import ROOT
+
 PERMITS = ROOT / "examples/data/permits.csv"
 
 # The first field is the key.
 Row = Sequence[Hashable]
 
 
-def new_parser(usage: str | None) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(description=usage, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seed", type=int, default=random.randrange(2**32))
-    return parser
-
-
-def seeded(seed: int) -> random.Random:
-    print(f"seed={seed}", flush=True)
-    return random.Random(seed)
-
-
-def build(example: str, features: str = "", debug: bool = False) -> str:
-    """Returns the path of the binary."""
-    command = ["cargo", "build", "--quiet", "--example", example, "--features", features]
-    subprocess.run([*command, "--profile=dev" if debug else "--release"], cwd=ROOT, check=True)
-    return str(TARGET / ("debug" if debug else "release") / "examples" / example)
-
-
-def run_and_kill(command: list[str], mark: str | None, delay_s: float, echo: bool = False) -> int | None:
-    """Kills the program `delay_s` after it prints `mark` to stderr, or after its start without a mark.
-
-    Returns its exit code if it ended before that. With `echo`, the rest of its stderr is shown.
-    """
-    environment = {**os.environ, "PROCESSION_REPORT_COMMIT": "1"}
-    child = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, env=environment)
-    marked = threading.Event()
-
-    def listen() -> None:
-        for line in child.stderr or ():
-            if line.strip() == mark:
-                marked.set()
-            elif echo:
-                sys.stderr.write(line)
-        marked.set()
-
-    listener = threading.Thread(target=listen)
-    listener.start()
-    if mark:
-        marked.wait()
-    try:
-        child.wait(timeout=delay_s)
-    except subprocess.TimeoutExpired:
-        child.kill()
-    listener.join()
-    return None if child.wait() == -signal.SIGKILL else child.returncode
-
-
-def run_to_end(command: list[str], prefix: str = "") -> bool:
-    """Prints the program's last line, or all its output if it fails. Returns whether it succeeded."""
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
-    output = run.stdout + run.stderr if run.returncode else run.stdout.strip().rpartition("\n")[2]
-    print(prefix + output, flush=True)
-    return run.returncode == 0
-
-
-def permit_events(data: Path) -> list[list[str]]:
-    with data.open(encoding="utf-8-sig", newline="") as file:
+def permit_events() -> list[list[str]]:
+    with PERMITS.open(encoding="utf-8-sig", newline="") as file:
         return [[row["case"], row["activity"], row["timestamp"]] for row in csv.DictReader(file)]
 
 
@@ -87,10 +27,10 @@ def whole_lines(out: Path) -> list[list[str]]:
     return list(csv.reader(text[: text.rfind("\n") + 1].splitlines(keepends=True)))
 
 
-def check_permits(out: Path, data: Path) -> tuple[int, int]:
+def check_permits(out: Path) -> tuple[int, int]:
     """Counts the lost and the reordered events of an output file, in which lines may repeat exactly."""
     effects = [(case, *event) for case, _, *event in dict.fromkeys(map(tuple, whole_lines(out)))]
-    lost, surplus, reordered = compare(permit_events(data), effects)
+    lost, surplus, reordered = compare(permit_events(), effects)
     return lost, surplus + reordered
 
 
@@ -114,9 +54,6 @@ def by_key(rows: Iterable[Row]) -> defaultdict[Hashable, list[tuple[Hashable, ..
     return keys
 
 
-def variable(name: str) -> str:
-    return os.environ.get(name) or fail(f"{name} is not set; see --help")
-
-
-def fail(reason: str) -> NoReturn:
-    sys.exit(f"scripts/{Path(sys.argv[0]).name}: {reason}")
+def read_sqlite(file: Path, sql: str) -> list[tuple[Any, ...]]:
+    with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as connection:
+        return connection.execute(sql).fetchall()

@@ -1,156 +1,120 @@
-"""Runs the receivers of docs/http.md, and the CLI that pushes to them."""
+"""The folder, the ports, the processes and the servers of one test."""
 
 import os
-import re
-import signal
 import socket
 import sqlite3
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
-from contextlib import ExitStack, closing
-from http.client import HTTPConnection
+from contextlib import ExitStack
+from functools import cached_property
 from pathlib import Path
+from typing import Any
 
-from kills import ROOT, TARGET, fail, variable
+from .effects import read_sqlite
+from .guides import HTTP_GUIDE
+from .processes import Process
+from .servers import Kafka, Postgres, unique
+from .tools import TOOLS, npm_install, pip_install
+from .web import Request, serving
 
-GUIDE = (ROOT / "docs/http.md").read_text()
-TOOLS = TARGET / "http-receivers"
-NPM_SDK = "cloudevents@10.0.0"
-WAIT_S = 120
-
-
-class Process:
-    """A program that can be restarted. Its output is appended to the file `output`."""
-
-    def __init__(self, command: list[str], output: Path, environment: dict[str, str]) -> None:
-        self._command, self.output, self._environment = command, output, {**os.environ, **environment}
-        self.start()
-
-    def start(self) -> None:
-        with self.output.open("ab") as out, self.output.with_suffix(".err").open("ab") as err:
-            self._child = subprocess.Popen(
-                self._command, cwd=self.output.parent, env=self._environment, stdout=out, stderr=err
-            )
-
-    def kill(self) -> None:
-        self._child.kill()
-        self._child.wait()
-
-    def stop(self, by: signal.Signals = signal.SIGTERM) -> int:
-        self._child.send_signal(by)
-        return self.wait()
-
-    def wait(self) -> int:
-        return self._child.wait(timeout=WAIT_S)
-
-    def is_running(self) -> bool:
-        return self._child.poll() is None
-
-    def lines(self) -> list[str]:
-        return self.output.read_text().splitlines()
-
-    def errors(self) -> str:
-        return self.output.with_suffix(".err").read_text(errors="replace")
+BACKENDS = ["file", "postgres", "kafka"]
 
 
 class Run:
-    """The folder, the port and the processes of one check."""
+    """`stack` removes everything after the test. `fixture` gets a build or a server when the test first uses it."""
 
-    def __init__(self, binary: str, stack: ExitStack) -> None:
-        self.binary, self.stack = binary, stack
-        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="check-http-")))
+    def __init__(self, cli: Path, stack: ExitStack, fixture: Callable[[str], Any]) -> None:
+        self.binary, self.stack, self._fixture = str(cli), stack, fixture
+        self.folder = self.new_folder()
         (self.folder / "node_modules").symlink_to(TOOLS / "node_modules")
-        # The receiver syncs each event, which doubles the time on a disk. Only processes are killed here.
-        memory = stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
-        (self.folder / "events.db").symlink_to(Path(memory) / "events.db")
         self.processes: list[Process] = []
-        # Bound without listening, so that nothing else gets the port while a receiver is down.
-        reserved = stack.enter_context(socket.socket())
+        # Where the test's receiver listens.
+        self.port = self.free_port()
+        path = f"{cli.parent}:{TOOLS / 'bin'}:{os.environ['PATH']}"
+        self.environment = {**os.environ, "PORT": str(self.port), "PATH": path}
+
+    @cached_property
+    def kafka(self) -> Kafka:
+        server: Kafka = self._fixture("shared_kafka")
+        return server
+
+    @cached_property
+    def postgres(self) -> Postgres:
+        server: Postgres = self._fixture("shared_postgres")
+        return server
+
+    def private_kafka(self, *options: str) -> Kafka:
+        """A new cluster, for a test that would damage the shared one or needs other options."""
+        return self.stack.enter_context(Kafka.running(*options, is_private=True))
+
+    def private_postgres(self, *options: str) -> Postgres:
+        return self.stack.enter_context(Postgres.running(*options, is_private=True))
+
+    def new_log(self, backend: str, *suffixes: str) -> str:
+        """The address of an unused log, also with each suffix. Only Kafka's are created, with four partitions."""
+        if backend == "kafka":
+            return self.kafka.log(self.kafka.new_topic(4, *suffixes))
+        return unique("log-") if backend == "file" else self.postgres.log(unique("log-"))
+
+    def new_folder(self, within: str | None = None) -> Path:
+        folder = tempfile.TemporaryDirectory(prefix="e2e-", dir=within, ignore_cleanup_errors=True)
+        return Path(self.stack.enter_context(folder))
+
+    def free_port(self) -> int:
+        """It stays bound without listening: a server can use it, and nothing else gets it while that server is down."""
+        reserved = self.stack.enter_context(socket.socket())
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
-        self.port: int = reserved.getsockname()[1]
+        return int(reserved.getsockname()[1])
 
-    def start(self, command: list[str], **environment: str) -> Process:
-        output = self.folder / f"{len(self.processes)}.out"
-        process = Process(command, output, {"PORT": str(self.port), **environment})
+    def free_address(self) -> str:
+        return f"127.0.0.1:{self.free_port()}"
+
+    def example(self, name: str) -> str:
+        return str(self._fixture("built") / "examples" / name)
+
+    def start(self, command: list[str], given: str = "", **environment: str) -> Process:
+        """`given` is its standard input."""
+        process = Process(command, self.folder / f"{len(self.processes)}.out", self.environment | environment, given)
         self.processes.append(process)
-        self.stack.callback(process.kill)
+        self.stack.callback(process.close)
         return process
 
-    def receiver(self, name: str, source: str, **environment: str) -> Process:
-        (self.folder / name).write_text(source)
-        return self.start([str(TOOLS / "bin/python") if name.endswith(".py") else "node", name], **environment)
+    def cli(self, *arguments: str, given: str = "", code: int = 0) -> Process:
+        """Runs the CLI to its end."""
+        return self.start([self.binary, *arguments], given).ended(code)
+
+    def shell(self, script: str, code: int = 0, /, **environment: str) -> Process:
+        """Runs commands to their end, with the CLI on the path."""
+        return self.start(["bash", "-euo", "pipefail", "-c", script], **environment).ended(code)
 
     def consumer(self, log: str, name: str, *options: str, scheme: str = "http", **environment: str) -> Process:
+        """Starts the CLI, which pushes to `port`."""
         url = f"{scheme}://127.0.0.1:{self.port}/orders"
         return self.start([self.binary, "consume", log, "--subscription", name, "--http", url, *options], **environment)
 
-    def cli(self, *arguments: str, given: str = "") -> None:
-        command = [self.binary, *arguments]
-        subprocess.run(command, cwd=self.folder, input=given, text=True, stdout=subprocess.DEVNULL, check=True)
+    def serve(self, status_of: Callable[[Request], int]) -> list[Request]:
+        """Answers on `port`. Returns the list to which accepted requests are added."""
+        return self.stack.enter_context(serving(self.port, status_of))
 
-    def kafka(self, brokers: str, *arguments: str) -> list[str]:
-        """Runs a command of KafkaTool.java, and returns its output."""
-        libraries, source = f"{variable('PROCESSION_KAFKA_LIBS')}/*", str(ROOT / "scripts/KafkaTool.java")
-        tool = self.start(["java", "-XX:TieredStopAtLevel=1", "-cp", libraries, source, brokers, *arguments])
-        self.expect(tool.wait() == 0, f"Kafka to {' '.join(arguments)}")
-        return tool.lines()
+    def node_receiver(self, name: str, source: str, **environment: str) -> Process:
+        npm_install(*HTTP_GUIDE.packages("npm"))
+        (self.folder / name).write_text(source)
+        return self.start(["node", name], **environment)
 
-    def query(self, sql: str) -> list[tuple[str, ...]]:
+    def python_receiver(self) -> Process:
+        """Starts the Python receiver of docs/http.md."""
+        pip_install(*HTTP_GUIDE.packages("pip"))
+        # The receiver syncs each event, which doubles the time on a disk. Only processes are killed here.
+        memory = self.new_folder("/dev/shm" if Path("/dev/shm").is_dir() else None)
+        (self.folder / "events.db").symlink_to(memory / "events.db")
+        (self.folder / "receiver.py").write_text(HTTP_GUIDE.block("python"))
+        return self.start([sys.executable, "receiver.py"])
+
+    def query(self, sql: str) -> list[tuple[Any, ...]]:
         """Reads the database of the Python receiver, which may still be creating or recovering it."""
         try:
-            with closing(sqlite3.connect(f"file:{self.folder}/events.db?mode=ro", uri=True)) as db:
-                return db.execute(sql).fetchall()
+            return read_sqlite(self.folder / "events.db", sql)
         except sqlite3.OperationalError:
             return []
-
-    def post(self, headers: dict[str, str], body: bytes) -> int:
-        with closing(HTTPConnection("127.0.0.1", self.port, timeout=WAIT_S)) as connection:
-            connection.request("POST", "/orders", body, headers)
-            return connection.getresponse().status
-
-    def expect(self, holds: object, what: str) -> None:
-        if not holds:
-            for process in self.processes:
-                print(f"--- {process.output.name}", *process.errors().splitlines()[-15:], sep="\n", file=sys.stderr)
-            fail(f"expected {what}")
-
-    def wait_until(self, condition: Callable[[], object], what: str) -> None:
-        deadline = time.monotonic() + WAIT_S
-        while not condition():
-            self.expect(time.monotonic() < deadline, f"{what} within {WAIT_S} s")
-            time.sleep(0.05)
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
-def psql(statement: str) -> list[str]:
-    command = ["psql", "-XqAt", variable("PROCESSION_POSTGRES"), "-c", "SET client_min_messages = error", "-c", statement]
-    return subprocess.check_output(command, text=True).splitlines()
-
-
-def install() -> None:
-    """Installs the versions that the guide names."""
-    pip = re.findall(r"^pip install (\S+)$", GUIDE, re.MULTILINE)
-    npm = [*re.findall(r"^npm install (\S+)$", GUIDE, re.MULTILINE), NPM_SDK]
-    installed = TOOLS / "installed"
-    if installed.exists() and installed.read_text().split() == pip + npm:
-        return
-    subprocess.run([sys.executable, "-m", "venv", TOOLS], check=True)
-    subprocess.run([TOOLS / "bin/pip", "install", "--quiet", "--disable-pip-version-check", *pip], check=True)
-    subprocess.run(["npm", "install", "--silent", "--no-audit", "--ignore-scripts", "--prefix", TOOLS, *npm], check=True)
-    installed.write_text(" ".join(pip + npm))
-
-
-def block(language: str, word: str = "", guide: str = GUIDE) -> str:
-    """The guide's only block in this language that has the word."""
-    blocks = re.findall(rf"^```{language}\n(.*?)^```$", guide, re.MULTILINE | re.DOTALL)
-    [source] = [it for it in blocks if word in it]
-    return str(source)

@@ -1,4 +1,4 @@
-"""confluent-kafka with its defaults, for scripts/check-clients: confluent_client.py BROKERS produce|consume TOPIC
+"""confluent-kafka with its defaults, for test_clients.py: confluent_client.py BROKERS produce|consume TOPIC
 
 Both run until SIGTERM, and print the payloads. The consumer's group has the topic's name.
 """
@@ -12,7 +12,7 @@ import threading
 
 def main() -> None:
     brokers, role, topic = sys.argv[1:]
-    # It is installed only where this script runs.
+    # It is not installed where mypy runs.
     kafka = importlib.import_module("confluent_kafka")
     stopped = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopped.set())
