@@ -70,6 +70,7 @@ class Browser:
 
     def use(self, xpath: str, action: str, body: dict[str, Any]) -> None:
         """Retries while the element is missing, hidden or being replaced."""
+        refusals = []
 
         def attempt() -> bool:
             try:
@@ -78,10 +79,15 @@ class Browser:
             except DriverError as error:
                 if not re.match("no such element|stale element|element (not interactable|click)", str(error)):
                     raise
+                refusals.append(str(error))
                 return False
             return True
 
-        wait_until(attempt, f"{action} on {xpath}", WAIT_SECONDS)
+        try:
+            wait_until(attempt, f"{action} on {xpath}", WAIT_SECONDS)
+        except AssertionError as error:
+            error.add_note(refusals[-1])
+            raise
 
     def click(self, xpath: str) -> None:
         self.use(xpath, "click", {})
@@ -160,7 +166,13 @@ def check_html_key(browser: Browser, token: str) -> None:
 
 
 def find_stuck_key(browser: Browser) -> None:
-    browser.click(f"{GROUPS}//tr[.//span[.='Parked']]/td[1]/button")
+    def opens() -> bool:
+        browser.click(f"{GROUPS}//tr[.//span[.='Parked']]/td[1]/button")
+        link = browser.post("/execute/sync", {"script": "return location.hash", "args": []})
+        return f"key={STUCK_KEY}" in link and browser.text("count(//*[@id='explained'][@hidden])") == "0"
+
+    # A click misses if a new incident moves the table just then. The closed panel still has this key's text.
+    wait_until(opens, "the explanation to open", WAIT_SECONDS)
     browser.wait_for_text(f"{EXPLANATION}//h2", STUCK_KEY)
     browser.wait_for_text(EXPLANATION, "Fix the cause, then redrive")
     browser.wait_for_text(EXPLANATION, "Confirmation of receipt")
@@ -234,7 +246,6 @@ def test_held_outbox_keys_are_resolved(run: Run, browser: Browser) -> None:
     held, backlog = "//*[@id='outboxes-keys']", "//*[@id='outboxes']//tr[td[1]='orders']/td[3]"
     relay = run.start([run.example("held_outbox")])
     browser.post("/url", {"url": relay.printed(r"^admin: (\S+)\n")})
-    browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
     browser.wait_for_text(held, "<b>order-8</b>")
     browser.wait_for_text(backlog, "4")
     browser.wait_for_text("//*[@id='versions-keys']", "Waits for version 1")
@@ -314,16 +325,8 @@ def check_tenant_controls(browser: Browser) -> None:
 def test_tenants_are_operated_from_the_overview(run: Run, browser: Browser) -> None:
     """Only the second consumer has incidents. A pause and a limit are still there after a restart."""
     folder = run.folder / "tenants"
-    command = [
-        run.example("incidents"),
-        "--dir",
-        str(folder),
-        "--admin",
-        "127.0.0.1:0",
-        "--partitions",
-        "1",
-        "--no-traffic",
-    ]
+    command = [run.example("incidents"), "--dir", str(folder), "--admin", "127.0.0.1:0"]
+    command += ["--partitions", "1", "--no-traffic"]
     for is_restart in [False, True]:
         demo = run.start([*command, "--webhooks", FAILING_TENANT])
         url = demo.printed(r"^admin: (\S+)\n")
@@ -349,16 +352,8 @@ def save_screenshot(browser: Browser, file: Path) -> None:
 
 
 def test_a_parked_key_is_found_and_redriven(run: Run, browser: Browser, screenshot: Path | None) -> None:
-    command = [
-        run.example("incidents"),
-        "--dir",
-        str(run.folder / "demo"),
-        "--admin",
-        "127.0.0.1:0",
-        "--partitions",
-        "4",
-        "--audit",
-    ]
+    command = [run.example("incidents"), "--dir", str(run.folder / "demo"), "--admin", "127.0.0.1:0"]
+    command += ["--partitions", "4", "--audit"]
     demo = run.start([*command, "--poison", HTML_KEY])
     url = demo.printed(r"^admin: (\S+)\n")
     browser.post("/url", {"url": url})

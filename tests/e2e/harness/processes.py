@@ -102,5 +102,6 @@ class Process:
 def wait_until(condition: Callable[[], object], what: str, seconds: float = WAIT_S, poll_s: float = 0.05) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline, f"expected {what} within {seconds:.0f} s"
+        if time.monotonic() > deadline:
+            raise AssertionError(f"expected {what} within {seconds:.0f} s")
         time.sleep(poll_s)
