@@ -1,4 +1,5 @@
-//! Inserts a log's records into PostgreSQL with `Bulk`, until Ctrl-C. `scripts/check-bulk` drives it.
+//! Inserts a log's records into PostgreSQL with `Bulk`, until Ctrl-C.
+//! `tests/e2e/test_bulk.py` drives it.
 
 use std::time::Duration;
 

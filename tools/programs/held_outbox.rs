@@ -2,7 +2,7 @@
 //!
 //! `cargo run --features admin,sqlite --example held_outbox`
 //!
-//! `scripts/check-page` and `scripts/check-monitoring` use it. It runs until Ctrl-C.
+//! `test_page.py` and `test_monitoring.py` in `tests/e2e` use it. It runs until Ctrl-C.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;

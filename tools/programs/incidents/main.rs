@@ -24,7 +24,7 @@
 //! and the same `PROCESSION_ADMIN_TOKEN`. Start all but one with `--no-traffic`.
 //!
 //! At Ctrl-C, or after `--seconds N`, it prints how many records were skipped, duplicated or
-//! reordered. `scripts/check-page` uses the page in headless Chromium. With
+//! reordered. `tests/e2e/test_page.py` uses the page in headless Chromium. With
 //! `--replicas --screenshot docs/admin.png`, it saves the picture for the manual.
 
 mod archive;

@@ -69,7 +69,7 @@ fn released_migrations_are_unchanged() {
     }
 }
 
-/// `scripts/check-released` also runs release 6162ec9 on such a database.
+/// `tests/e2e/test_released.py` also runs release 6162ec9 on such a database.
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn the_migrations_neither_change_nor_lock_the_tables_of_a_release() {

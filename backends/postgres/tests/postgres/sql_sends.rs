@@ -1,4 +1,4 @@
-//! `procession_send_record`. scripts/check-postgres calls it from other drivers.
+//! `procession_send_record`. tests/e2e/test_postgres_guide.py calls it from other drivers.
 
 use procession_core::{Headers, Record};
 use procession_postgres::{PostgresLog, migrate};
