@@ -159,7 +159,7 @@ impl Config {
         self.options.extractor.as_ref().map(KeyExtractor::name)
     }
 
-    #[inline]
+    #[inline(always)]
     fn identities<T>(&self, read: impl FnOnce(&Identities) -> T) -> T {
         match &self.logs {
             SourceLogs::Fixed(logs) => read(logs),

@@ -42,7 +42,7 @@ impl State {
     }
 
     /// The turn goes to a handler.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_running(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
         let (mut is_first, mut stamp) =
             (turn.attempt() == 1 && !turn.is_redriven(), Default::default());

@@ -288,6 +288,7 @@ impl State {
         self.after_complete(completed, effects);
     }
 
+    #[inline]
     pub(super) fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
         self.dead_letters.note_turn_ended();
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
