@@ -81,7 +81,8 @@
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
 //! | `cli` | The `procession` CLI, which sends, prints and consumes records, inspects and moves subscriptions, and manages dead letters |
 //! | `http-tls` | `https` endpoints for the CLI's `consume --http`, with rustls |
-//! | `full` | All of the above except `kafka-*`, `postgres-tls` and `http-tls` |
+//! | `cli-mimalloc` | The CLI allocates with mimalloc. Programs that use the library should leave it off |
+//! | `full` | All of the above except `kafka-*`, `postgres-tls`, `http-tls` and `cli-mimalloc` |
 //!
 //! Features are additive. Without a [`Runtime`], handlers run inside the future that you poll, on any
 //! executor.

@@ -91,7 +91,7 @@ def workload(name, kind="backlog", records=0, partitions=8, keys=1000, work_us=0
 WORKLOADS = [
     workload("W0", records=1_000_000, keys=10_000, reps=5, note="no work",
              arms=["rust-drain", "rust-drain-default", "java-drain", "rust-serial", "rust-lanes", *PC,
-                   "pc-key-async-buf5000", "pc-partition-async", *PROSODIES], fewer={"pc-partition-async": 20_000, "prosody": 50_000}),
+                   "pc-key-async-buf5000", "pc-partition-async", *PROSODIES], fewer={"pc-key-async": 500_000, "pc-partition-async": 20_000, "prosody": 50_000}),
     *(workload(f"W0-c{places}", records=1_000_000, keys=10_000, concurrency=places, note=f"no work, concurrency {places:,}",
                arms=["rust-drain", "pc-key-async"], fewer={"pc-key-async": 200_000}) for places in (10, 1000, 5000)),
     workload("W1", records=350_000, work_us=1000, note="1 ms a record",

@@ -183,7 +183,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         args.zipf,
         args.concurrency(),
         args.batch,
-        if args.api == Api::Stream { "stream" } else { "handler" },
+        match args.api {
+            Api::Handler => "handler",
+            Api::Stream => "stream",
+            Api::StreamRun => "stream-run",
+        },
         args.cache.word(),
         args.runs
     );

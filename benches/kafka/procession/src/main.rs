@@ -15,7 +15,7 @@ use crate::barrier::Batches;
 
 fn main() -> Result<(), Error> {
     let args = Arc::new(Args::parse(std::env::args().skip(1)));
-    let probe = Arc::new(Probe::new(&args));
+    let probe: &Probe = Box::leak(Box::new(Probe::new(&args)));
     async_io::block_on(async {
         let mut options = KafkaLog::connect(args.need("brokers"), args.need("topic"));
         for (name, value) in args.client() {
@@ -47,17 +47,17 @@ fn main() -> Result<(), Error> {
         let failing = Duration::from_secs(args.num("failing-s", 0) as u64);
         let consumer = consumer.retry(Retry::exponential().attempts(1000)).build()?;
         let handle = consumer.handle();
-        let (told, flags) = (Arc::clone(&probe), Arc::clone(&args));
+        let flags = Arc::clone(&args);
         // The probe says when it is over; nothing else of ours looks at a clock.
         let over = async move {
-            while !told.over(&flags, name) {
+            while !probe.over(&flags, name) {
                 Timer::after(Duration::from_millis(2)).await;
             }
             handle.shutdown().await;
         };
-        let (counts, begun) = (Arc::clone(&probe), Instant::now());
+        let begun = Instant::now();
         let run = consumer.run(move |turn: Turn| {
-            let (probe, output) = (Arc::clone(&counts), output.clone());
+            let output = output.clone();
             async move {
                 if !failing.is_zero()
                     && Payload::read(turn.payload()).key == 0
@@ -72,7 +72,8 @@ fn main() -> Result<(), Error> {
                     Some(work) => drop(Timer::after(work).await),
                 }
                 if let Some((output, key)) = output.zip(turn.group()) {
-                    let emitted = turn.emit(&output, Record::new(key.clone(), turn.payload().to_vec()));
+                    let emitted =
+                        turn.emit(&output, Record::new(key.clone(), turn.payload().to_vec()));
                     emitted.expect("the output topic accepts the record");
                 }
                 probe.end(begun);
