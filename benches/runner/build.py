@@ -55,8 +55,8 @@ def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
 
 def build(name: str, folder: Path) -> None:
     workspace, profile, selection = {
-        CLI: (ROOT, "dist", ["-p", CLI, "--features", "cli-mimalloc,kafka"]),
-        HTTP_BENCH: (BENCHES, "dist", ["-p", HTTP_BENCH]),
+        CLI: (ROOT, "optimised", ["-p", CLI, "--features", "cli-mimalloc,kafka"]),
+        HTTP_BENCH: (BENCHES, "optimised", ["-p", HTTP_BENCH]),
         "prosody-arm": (KAFKA / "prosody", "release", []),
         # Selecting all packages gives their dependencies the same features, so those are built once.
     }.get(name, (BENCHES, "release", ["--workspace"]))

@@ -236,7 +236,7 @@ KAFKA = [
     ),
     KafkaCase(
         "kafka-zipf", "1 ms, Zipf 0.99", (*IDEAL, *COST),
-        "WZ", (OURS,), (PARALLEL_CONSUMER,),
+        "WZ", (OURS,), (PARALLEL_CONSUMER, LANES),
     ),
     KafkaCase(
         "kafka-exactly-once", "1 ms and one output, exactly once", (*RATE, *COST),

@@ -5,7 +5,7 @@ import statistics
 from dataclasses import dataclass
 from html import escape
 
-from .cases import BARE, CASES, OURS, PARALLEL_CONSUMER
+from .cases import BARE, CASES, LANES, OURS, PARALLEL_CONSUMER
 from .results import Sample
 
 # The workload and the peer as the page names them, then the case and its two contenders.
@@ -13,10 +13,12 @@ COMPARISONS = [
     ("Kafka, no work", "Parallel Consumer", "kafka-0ms", OURS, PARALLEL_CONSUMER),
     ("Kafka, 10 ms handler", "Parallel Consumer", "kafka-10ms", OURS, PARALLEL_CONSUMER),
     ("Kafka, 1 ms handler, hot keys", "Parallel Consumer", "kafka-zipf", OURS, PARALLEL_CONSUMER),
+    ("Kafka, 1 ms handler, hot keys", "100 hashed threads", "kafka-zipf", OURS, LANES),
     ("PostgreSQL, sent in batches", "pgmq", "postgres-batches", "producer", "pgmq-head"),
     ("PostgreSQL, sent in batches", "pg-boss", "postgres-batches", "producer", "pg-boss"),
     ("File log, 16 producers", "okaywal", "append-producers", OURS, "okaywal"),
     ("File log, one send at a time", "okaywal", "append-one", OURS, "okaywal"),
+    ("File log, 1,024 sends in flight", "okaywal", "append-retained", OURS, "okaywal"),
     ("Kafka, no work", "a bare rdkafka loop", "kafka-0ms", OURS, BARE),
     ("Kafka, bulk upserts", "a bare bulk loop", "kafka-upserts", "upsert-bulk", "upsert-bare"),
     ("HTTP push, no work", "a bare client loop", "http-0ms", OURS, "bare"),
