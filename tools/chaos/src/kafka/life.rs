@@ -87,7 +87,7 @@ fn consume(
         options.protocol(role.protocol).progress_bytes_max(role.metadata_max)
     });
     let letters = connect(life, &letters_of(&life.run), |options| options);
-    let policy = PolicyPlan::of(life.number, role.kind, life.plant);
+    let policy = PolicyPlan::of(life.number, role.kind, life.plant == Some(Plant::Lost));
     let mut random = Rng::with_seed(life.seed);
     let subscription = role.group(&life.run);
     let sink = Client::connect(life.sink, life.number)?;

@@ -8,7 +8,6 @@ use futures::executor::block_on;
 use procession_core::{Class, ConsumerBuilder, Error, ErrorKind, Letters, Log, Policy};
 
 use super::Kind;
-use super::plant::Plant;
 
 /// What becomes of a record that fails permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +29,10 @@ impl PolicyPlan {
         [Self::Park, Self::DeadLetter, Self::Skip, Self::Cascade, Self::Block, Self::Stop];
 
     /// That of a life, counted from 1, for members of this kind: all of them in turn.
-    pub(crate) fn of(life: u64, kind: Kind, plant: Option<Plant>) -> Self {
+    pub(crate) fn of(life: u64, kind: Kind, plants_loss: bool) -> Self {
         match kind {
             // A redrive is refused once the planted commit has passed a parked record, which would end the run early.
-            Kind::Handlers if plant == Some(Plant::Lost) => Self::DeadLetter,
+            Kind::Handlers if plants_loss => Self::DeadLetter,
             CASCADING => Self::Cascade,
             _ => Self::ALL[(life as usize + kind as usize) % Self::ALL.len()],
         }

@@ -128,7 +128,7 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
     let member = world.recorder.member(name);
     let leaves_effects = (world.life.plant == Some(Plant::Reordered) && kind == Kind::Handlers)
         .then(|| world.tokio.handle().clone());
-    let policy = PolicyPlan::of(world.life.number, kind, world.life.plant);
+    let policy = PolicyPlan::of(world.life.number, kind, world.life.plant == Some(Plant::Lost));
     // One member in four is quick, so that the group also catches up and rejoins.
     let lags = !world.life.calm && random.u8(..4) > 0;
     let handler = Handler {
