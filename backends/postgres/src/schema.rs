@@ -194,16 +194,22 @@ async fn find(connection: &mut PgConnection) -> sqlx::Result<Option<Tables>> {
 async fn version(connection: &mut PgConnection) -> sqlx::Result<i64> {
     let Some(tables) = find(connection).await?.filter(|it| it.is_used) else { return Ok(0) };
     // The first migration records its version together with the table, so only emptied tables have none.
-    let newest =
-        "SELECT max(version) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
-    if let Some(version) =
-        sqlx::query_scalar(newest).bind(known()).fetch_one(&mut *connection).await?
-    {
+    if let Some(version) = recorded_version(connection).await? {
         return Ok(version);
     }
     if !tables.tells_emptied_version {
         connection.execute("SELECT procession_log_raise_emptied()").await?;
     }
     let emptied = "SELECT least(procession_log_emptied_version(), $1)";
-    sqlx::query_scalar(emptied).bind(known()).fetch_one(connection).await
+    match sqlx::query_scalar(emptied).bind(known()).fetch_one(&mut *connection).await {
+        // The function also fails if another process has refilled the tables meanwhile.
+        Err(error) => recorded_version(connection).await.ok().flatten().ok_or(error),
+        found => found,
+    }
+}
+
+async fn recorded_version(connection: &mut PgConnection) -> sqlx::Result<Option<i64>> {
+    let newest =
+        "SELECT max(version) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
+    sqlx::query_scalar(newest).bind(known()).fetch_one(connection).await
 }
