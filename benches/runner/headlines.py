@@ -14,7 +14,7 @@ COMPARISONS = [
     ("Kafka, 10 ms handler", "Parallel Consumer", "kafka-10ms", OURS, PARALLEL_CONSUMER),
     ("Kafka, 1 ms handler, hot keys", "Parallel Consumer", "kafka-zipf", OURS, PARALLEL_CONSUMER),
     ("Kafka, 1 ms handler, hot keys", "100 hashed threads", "kafka-zipf", OURS, LANES),
-    ("PostgreSQL, sent in batches", "pgmq", "postgres-batches", "producer", "pgmq-head"),
+    ("PostgreSQL, sent in batches", "pgmq", "postgres-batches", "producer", "pgmq-rr"),
     ("PostgreSQL, sent in batches", "pg-boss", "postgres-batches", "producer", "pg-boss"),
     ("File log, 16 producers", "okaywal", "append-producers", OURS, "okaywal"),
     ("File log, one send at a time", "okaywal", "append-one", OURS, "okaywal"),
