@@ -36,6 +36,8 @@ def summary(headlines: list[Headline]) -> str:
 
 def details(cases: list[Case], samples: list[Sample]) -> str:
     keys = list(dict.fromkeys(key for case in cases for key in case.keys))
+    measured = {key for case in cases for s in samples if s.case == case.name for key in s.figures}
+    keys = [key for key in keys if key in measured]
     rows = []
     for case in cases:
         own = [s for s in samples if s.case == case.name]
