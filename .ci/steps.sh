@@ -79,12 +79,10 @@ wait_for_background() {
 report() {
     printf '\n== results (at %s s)\n' "$SECONDS"
     cat "$work/results"
+    grep -q '^FAILED' "$work/results" || return 0
     # The end of a long log is often all that a CI service shows.
     awk '/^---- .* stdout ----$/ {print} /^thread .* panicked at / {left = 4} left-- > 0' "$work"/tests* 2>/dev/null |
-        cut -c -300 | tail -n 40 >"$work/panics" || true
-    if grep -q '^FAILED' "$work/results"; then
-        cat "$work/panics"
-        grep -hs '^test .* FAILED$' "$work"/tests* || true
-        exit 1
-    fi
+        cut -c -300 | tail -n 40 || true
+    grep -hs '^test .* FAILED$' "$work"/tests* || true
+    exit 1
 }
