@@ -68,6 +68,15 @@ fn client(addresses: &str) -> ClientConfig {
     config
 }
 
+/// Whether the broker at `address` reports the topic without errors. A new client asks the broker that it was given.
+fn knows_topic(address: &str, topic: &str) -> KafkaResult<bool> {
+    let consumer: BaseConsumer = client(address).create()?;
+    let metadata = consumer.fetch_metadata(Some(topic), ANSWER_WITHIN)?;
+    Ok(metadata.topics().iter().all(|known| {
+        known.error().is_none() && known.partitions().iter().all(|it| it.error().is_none())
+    }))
+}
+
 impl Broker {
     pub(super) fn nodes(&self) -> u32 {
         self.addresses.split(',').count() as u32
@@ -98,15 +107,15 @@ impl Broker {
         if let Some(Err((topic, code))) = created.into_iter().next() {
             return Err(format!("create topic {topic}: {code}").into());
         }
-        // The broker tells others of it a moment later.
-        let (client, until) = (self.admin.inner(), Instant::now() + ANSWER_WITHIN);
-        while client.fetch_metadata(Some(topic), ANSWER_WITHIN)?.topics().iter().any(|known| {
-            known.error().is_some() || known.partitions().iter().any(|p| p.error().is_some())
-        }) {
-            if Instant::now() > until {
-                return Err(format!("topic {topic} was created, and nobody knows it").into());
+        // The brokers learn of a new topic one by one, and a member may ask any of them.
+        let until = Instant::now() + ANSWER_WITHIN;
+        for address in self.addresses.split(',') {
+            while !knows_topic(address, topic)? {
+                if Instant::now() > until {
+                    return Err(format!("{address} does not know the new topic {topic}").into());
+                }
+                std::thread::sleep(Duration::from_millis(20));
             }
-            std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
