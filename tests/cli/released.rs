@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::support::Folder;
 
-const RELEASES: [&str; 2] = ["92ecc21", "7b546798"];
+const RELEASES: [&str; 3] = ["92ecc21", "7b546798", "0.1.5"];
 
 #[test]
 fn released_commands_and_options_are_unchanged() {
