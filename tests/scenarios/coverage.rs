@@ -8,6 +8,8 @@ use crate::scenario::{Feature, OnFailure, Scenario};
 
 /// The oracle stops at a command whose outcome is unknown.
 pub(crate) const UNJUDGED: &str = "not judged to the end";
+/// A redrive was refused after a crash and a seek, so the operator released the keys.
+pub(crate) const PASSED_BY_SEEK: &str = "passed by a seek";
 
 /// Each feature's name, and whether it had an effect in this run.
 pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static str, bool> {
@@ -80,5 +82,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("tenant redrive", outcome.fired.contains("tenant redrive")),
     ];
     let stored = stored.into_iter().filter(|_| scenario.has(Feature::StoredControls));
-    noted.chain(seen).chain(outputs).chain(stored).collect()
+    // It is too rare to be required of a sample.
+    let passed = outcome.fired.contains(PASSED_BY_SEEK).then_some((PASSED_BY_SEEK, true));
+    noted.chain(seen).chain(outputs).chain(stored).chain(passed).collect()
 }

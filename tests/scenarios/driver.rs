@@ -14,7 +14,8 @@ use procession_sim::Machine;
 use procession_tokio::Tokio;
 
 use crate::controls;
-use crate::history::{Event, Fault, Listed, Member};
+use crate::coverage::PASSED_BY_SEEK;
+use crate::history::{Event, Fault, Listed, Member, Reply};
 use crate::logs::Logs;
 use crate::member::{self, Running};
 use crate::operator::Operator;
@@ -302,9 +303,12 @@ impl Driver {
                 // The warning asks for a single member.
                 self.stop(self.members.len().saturating_sub(1)).await;
             }
-            if redrives {
-                // It may be refused while an earlier command is carried out.
-                _ = operator.letters().redrive_all().await;
+            // Other refusals end when an earlier command has been carried out.
+            if redrives
+                && let Err(error) = operator.letters().redrive_all().await
+                && error.to_string().contains("beyond the parked records")
+            {
+                self.release_passed(&letters, &error).await?;
             }
             self.forget_stopped();
             if self.members.is_empty() {
@@ -314,6 +318,22 @@ impl Driver {
             world.sleep_ms(ms).await;
             waited_ms += ms;
         }
+    }
+
+    /// Applies a remedy that the `refusal` names. If a crash precedes the commit that records a letter, and a seek then
+    /// passes the letter, the consumer cannot tell that from a restored park log.
+    async fn release_passed(&mut self, letters: &[Listed], refusal: &Error) -> Result<(), Fault> {
+        let follows_crash_and_seek = (self.world.state().events.iter())
+            .skip_while(|it| !matches!(it, Event::Crashed(_)))
+            .any(|it| matches!(it, Event::Returned(Reply::Moved { .. })));
+        if !follows_crash_and_seek {
+            return Err(Fault::new("needless refusal", refusal.to_string()));
+        }
+        self.world.fire(PASSED_BY_SEEK);
+        for key in letters.iter().map(|it| it.key).collect::<BTreeSet<_>>() {
+            self.step(Step::Run(Command::Release(key))).await?;
+        }
+        Ok(())
     }
 
     fn operator(&self) -> Operator {

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use self::coverage::UNJUDGED;
+use self::coverage::{PASSED_BY_SEEK, UNJUDGED};
 use self::driver::{Outcome, run};
 use self::scenario::Scenario;
 
@@ -185,6 +185,7 @@ fn check(seeds: Range<u64>, draw: fn(u64) -> Scenario) -> BTreeMap<&'static str,
     println!("seeds={seeds:?} failed={} {coverage:?}", failed.values().flatten().count());
     assert!(failed.is_empty(), "failing seeds: {failed:?}; repeat one with PROCESSION_SEED");
     assert_rare(UNJUDGED, coverage[UNJUDGED], 3, &seeds);
+    assert_rare(PASSED_BY_SEEK, coverage.get(PASSED_BY_SEEK).copied().unwrap_or(0), 0, &seeds);
     coverage
 }
 

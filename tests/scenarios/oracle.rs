@@ -18,6 +18,8 @@ pub(crate) struct Model<'a> {
     records: BTreeMap<Id, Record>,
     members: BTreeSet<Member>,
     running: BTreeMap<Key, Member>,
+    /// The member that started each key's last turn.
+    owners: BTreeMap<Key, Member>,
     /// Each pause, with the keys that have started a turn since.
     pauses: BTreeMap<(Member, Option<Key>), BTreeSet<Key>>,
     /// The stored pauses that a member must obey, or all that start later, and whether no turn may start: on
@@ -44,7 +46,8 @@ struct Record {
     detached: bool,
     /// It was only waiting during a release, so it may have become no letter at all.
     may_be_in_source: bool,
-    /// A crash or a live skip may have ended the claim between its failure and the write of its letter.
+    /// A crash, a handoff or a live skip may have ended the claim between its failure and the write of its letter.
+    /// `keep_newest` may then replace it. If it has a letter after all, that breaks a rule at the end of the run.
     may_lack_letter: bool,
     /// Its key has continued in the claim in which it failed, which proves that its letter was written.
     has_letter: bool,
@@ -89,6 +92,7 @@ impl<'a> Model<'a> {
             records: BTreeMap::new(),
             members: BTreeSet::new(),
             running: BTreeMap::new(),
+            owners: BTreeMap::new(),
             pauses: BTreeMap::new(),
             stored_pauses: BTreeMap::new(),
             released: BTreeSet::new(),
@@ -226,6 +230,9 @@ impl<'a> Model<'a> {
     fn turn_began(&mut self, member: Member, first: Id) -> Result<(), Fault> {
         let key = self.record(first).key;
         self.discarded.remove(&key);
+        if self.owners.insert(key, member) != Some(member) {
+            self.records.values_mut().filter(|it| it.key == key).for_each(Record::end_claim);
+        }
         for (id, record) in self.records.iter_mut().filter(|(_, it)| it.awaits_claim) {
             record.awaits_claim = !share_partition(&self.places, *id, first);
         }
