@@ -133,6 +133,8 @@ fn consume(
     }
     builder = match (plant, role.kind) {
         (Some(Plant::Overlap), _) => without_order(builder, letters),
+        // As in `PolicyPlan::of`, the planted commit must pass no parked record.
+        (Some(Plant::Lost), _) => policy.set(builder, letters),
         (_, Kind::Handlers) => policy.set(builder.park_when_full(letters.clone()), letters),
         _ => policy.set(builder, letters),
     };
