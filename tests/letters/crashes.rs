@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::{Either, select};
 use procession::{
     Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Event, Failure, Key, Letters,
-    LocalMembership, Log, Offset, OffsetStore, Partition, Policy, Position, Turn,
+    LocalMembership, Log, Offset, OffsetStore, Order, Partition, Policy, Position, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;
@@ -191,6 +191,41 @@ fn a_crash_between_a_letter_and_the_progress_leaves_one_letter_and_runs_nothing_
         (shop.done_of("a").join(" "), shop.letters(&dead)),
         ("1 2".into(), vec!["1 dead".into()])
     );
+}
+
+/// Without an order, the first record is still running when the second one fails. The next run always has an order.
+#[test]
+fn after_a_crash_a_dead_letter_covers_earlier_records_only_if_they_ran_in_order() {
+    for (order, repeats) in [(Order::PerGroup, 0), (Order::PerPartition, 0), (Order::Unordered, 1)]
+    {
+        let (world, log, dead) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
+        let (store, starts) = (MemoryStore::new(), Arc::new(Mutex::new(Vec::new())));
+        world.block_on(async {
+            fill(log.clone(), ["0", "1"].map(|it| ("a".to_owned(), it.to_owned()))).await;
+            for order in [order, Order::PerGroup] {
+                starts.lock().unwrap().clear();
+                let starts = Arc::clone(&starts);
+                let run = ConsumerBuilder::new("test", log.clone(), store.clone())
+                    .runtime(world.clone())
+                    .order(order)
+                    .on_exhausted(Policy::dead_letter(dead.clone()))
+                    .run(move |turn: Turn| {
+                        starts.lock().unwrap().push(turn.offset());
+                        async move {
+                            match (turn.offset().get(), order) {
+                                (0, Order::Unordered) => std::future::pending().await,
+                                (0, _) => Ok(()),
+                                _ => Err(Failure::permanent("no such case")),
+                            }
+                        }
+                    });
+                // The first commit would come after 100 ms.
+                select(Box::pin(run), Box::pin(world.sleep(ms(7)))).await;
+                assert_eq!(Letters::new(dead.clone()).show("a").await.unwrap().len(), 1);
+            }
+        });
+        assert_eq!(*starts.lock().unwrap(), vec![Offset::ZERO; repeats], "{order:?}");
+    }
 }
 
 #[test]

@@ -58,6 +58,7 @@ fn fuzz_dead_letters() {
     let cause = Cause { class: Class::Corrupt, attempts: 3, error: "größe".to_owned() };
     let valid = [
         Letter::with_extractor(letter(LetterKind::Parked, 18, Some(&cause)), Some("account")),
+        Letter::with_order(letter(LetterKind::Dead, 18, Some(&cause)), true),
         letter(LetterKind::Dead, 18, None),
     ];
     Fuzzer::new(valid.iter().map(flatten)).run(|input| {
@@ -73,6 +74,7 @@ fn fuzz_dead_letters() {
         }
         let Letter { kind, origin, epoch, at, stored: source, behind, .. } = &letter;
         let again = Letter::write(*kind, origin, *epoch, *at, source, cause.as_ref(), *behind);
+        let again = Letter::with_order(again, letter.is_in_order);
         let again = Letter::with_extractor(again, letter.ordering_key.as_deref());
         assert_eq!(Letter::read(&stored(30, again)), Some(letter));
         true

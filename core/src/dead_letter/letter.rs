@@ -16,6 +16,7 @@ use crate::types::{
 pub(super) const SUBSCRIPTION_HEADER: &str = "procession-subscription";
 const ERROR_HEADER: &str = "procession-error";
 const EXTRACTOR_HEADER: &str = "procession-ordering-key";
+const IN_ORDER_HEADER: &str = "procession-in-order";
 
 /// Longer error chains are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -71,6 +72,8 @@ pub struct Letter {
     pub(crate) behind: Option<Offset>,
     /// It was written only because its group is held in another partition, from before a resize.
     pub(crate) follows: bool,
+    /// The earlier records of its group were finished when it was written. The kinds that hold their group imply this.
+    pub(crate) is_in_order: bool,
     /// The original record, with its offset in the source log.
     pub stored: Stored,
 }
@@ -116,6 +119,7 @@ impl Letter {
         let fields = Fields(text(headers.next()?.1)?);
         let kind = LetterKind::read(fields.kind())?;
         let (mut subscription, mut error, mut extractor) = (None, None, None);
+        let mut is_in_order = kind.holds();
         for (name, value) in headers {
             if name == SUBSCRIPTION_HEADER.as_bytes() {
                 subscription = text(value);
@@ -123,6 +127,8 @@ impl Letter {
                 error = value;
             } else if name == EXTRACTOR_HEADER.as_bytes() {
                 extractor = text(value);
+            } else if name == IN_ORDER_HEADER.as_bytes() {
+                is_in_order = true;
             }
         }
         let (mut log, mut partition) = (None, None);
@@ -162,6 +168,7 @@ impl Letter {
             skipped: false,
             ordering_key: extractor.map(str::to_owned),
             behind,
+            is_in_order,
             follows: class.is_some()
                 && attempts == 0
                 && text(error).is_some_and(|it| it.starts_with(FOLLOWS)),
@@ -223,6 +230,11 @@ impl Letter {
     /// Adds the name of the key extractor, if any, to an encoded dead letter.
     pub(crate) fn with_extractor(letter: Record, name: Option<&str>) -> Record {
         name.into_iter().fold(letter, |letter, name| letter.with_header(EXTRACTOR_HEADER, name))
+    }
+
+    /// Marks an encoded dead letter if it [`is_in_order`](Self::is_in_order).
+    pub(crate) fn with_order(letter: Record, is_in_order: bool) -> Record {
+        if is_in_order { letter.with_header(IN_ORDER_HEADER, "true") } else { letter }
     }
 
     /// Whether its group may have earlier letters in other source partitions, which must be finished first.

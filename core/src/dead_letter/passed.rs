@@ -57,8 +57,9 @@ impl Passed {
     pub(super) fn hint(self) -> String {
         let Self { partition, offset } = self;
         format!(
-            "partition {partition}: another client has committed an offset beyond the parked records, or their log \
-             was restored, so newer records may have run; seek the partition to offset {offset} to run them in order; \
+            "partition {partition}: another client has committed an offset beyond the parked records, a seek after \
+             a crash has passed them, or their log was restored, so newer records may have run; \
+             seek the partition to offset {offset} to run them in order; \
              to accept another order, run `procession parked release` and then redrive the dead letters; or discard \
              them, so that they never run"
         )

@@ -33,6 +33,8 @@ pub(crate) struct Uncovered {
     pub(crate) stored: Stored,
     /// Its key came from another ordering, so it says nothing about the cursors of isolated groups.
     pub(crate) is_foreign: bool,
+    /// The earlier records of its group were finished when it was written.
+    pub(crate) covers_predecessors: bool,
     fingerprint: u64,
     /// A crash left it uncovered, not a reset.
     from_crash: bool,
@@ -266,7 +268,7 @@ impl Reconciler {
         }
         let is_foreign = is_foreign(&letter);
         let original = letter.ordering_key.is_some().then(|| letter.original());
-        let Letter { kind, epoch, attempts, mut stored, .. } = letter;
+        let Letter { kind, epoch, attempts, is_in_order, mut stored, .. } = letter;
         let is_covered = |it: &IsolatedProgress| {
             it.covers(stored.offset, stored.key()) || is_foreign && it.others.covers(stored.offset)
         };
@@ -295,6 +297,7 @@ impl Reconciler {
                 waits,
                 stored,
                 is_foreign,
+                covers_predecessors: is_in_order && !is_foreign,
                 fingerprint,
                 from_crash,
                 is_skipped,

@@ -34,10 +34,10 @@ impl Retired {
     /// Removes the letters whose records have run before a crash, as the `absorbed` letters prove.
     pub(crate) fn remove_replayed(letters: &mut Vec<Self>, absorbed: &[Uncovered]) {
         let sources: BTreeSet<_> = absorbed.iter().map(|it| it.stored.offset).collect();
-        let held = absorbed.iter().filter(|it| it.kind.holds() && !it.is_foreign);
+        let in_order = absorbed.iter().filter(|it| it.covers_predecessors);
         // The last letter of a group has its highest source offset.
         let last: HashMap<_, _> =
-            held.map(|it| (it.stored.key().cloned(), it.stored.offset)).collect();
+            in_order.map(|it| (it.stored.key().cloned(), it.stored.offset)).collect();
         letters.retain(|it| {
             !sources.contains(&it.source)
                 && last.get(&it.group).is_none_or(|last| *last < it.source)

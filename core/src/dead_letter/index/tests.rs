@@ -163,6 +163,7 @@ impl Fixture {
     ) -> Offset {
         let letter = Letter {
             ordering_key: None,
+            is_in_order: true,
             kind,
             origin: Arc::new(origin()),
             epoch: self.epoch,

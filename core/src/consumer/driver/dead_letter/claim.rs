@@ -474,8 +474,8 @@ impl<'a> ClaimLoad<'a> {
     }
 }
 
-/// Adds the uncovered records that precede the `absorbed` parked and cascaded ones in their groups. They were finished
-/// before those were written, and repeating them after a redrive would reorder the group.
+/// Adds the uncovered records that precede the `absorbed` ones in their groups. They were finished before those letters
+/// were written. A repeat could run after a redrive, or after the successors that a resize has put in another partition.
 async fn with_predecessors(
     engine: &Engine,
     partition: PartitionId,
@@ -483,9 +483,9 @@ async fn with_predecessors(
     absorbed: &[Uncovered],
 ) -> Result<Vec<Uncovered>, Error> {
     let mut all = absorbed.to_vec();
-    let held = absorbed.iter().filter(|letter| letter.kind.holds() && !letter.is_foreign);
+    let in_order = absorbed.iter().filter(|letter| letter.covers_predecessors);
     // The last letter of a group has its highest source offset.
-    let last: HashMap<_, _> = held.map(|letter| (letter.stored.key().cloned(), letter)).collect();
+    let last: HashMap<_, _> = in_order.map(|it| (it.stored.key().cloned(), it)).collect();
     let Some(to) = last.values().map(|letter| letter.stored.offset).max() else { return Ok(all) };
     let known: HashSet<_> = absorbed.iter().map(|letter| letter.stored.offset).collect();
     // The cursor of an isolated group passes its predecessors anyway.
