@@ -178,6 +178,14 @@ impl Circuit {
         }
     }
 
+    /// The service has rejected a batch, which is now halved. The shorter turn need not wait for the interval, so each
+    /// group takes one timed probe, however long its batch is.
+    pub(crate) fn batch_rejected(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.permits += 1;
+        }
+    }
+
     pub(crate) fn started(&mut self, now: Nanos) {
         match &mut self.open {
             Some(open) if open.permits > 0 => open.permits -= 1,

@@ -111,6 +111,7 @@ extended_executor! {
     fn is_any_tenant_down(self: &Self) -> bool;
     fn give_up_tenant(self: &mut Self, turn: TurnId, read: impl FnOnce() -> HashMap<Claim, Offset>, now: Instant) -> Option<Vec<Turn>>;
     fn tenant_fate(self: &mut Self, turn: &Turn) -> Option<Fate>;
+    fn tenant_batch_rejected(self: &mut Self, turn: TurnId);
     fn restart_outages(self: &mut Self, group: Option<&GroupKey>);
 
     // Reports on tenants.

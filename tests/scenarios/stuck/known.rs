@@ -139,6 +139,21 @@ fn retries_that_time_out_leave_a_place_for_the_other_keys_of_their_tenants() {
     assert_eq!(outcome.fault, None);
 }
 
+/// The rule of progress allows one probe for each stuck key, although a rejected batch is halved four times.
+#[test]
+fn rejected_batches_do_not_slow_the_search_of_an_open_breaker() {
+    for settings in [&[Breaker][..], &[Breaker, Tenants]] {
+        let sets =
+            vec![set(Healthy, 0..1, 8), set(Unavailable, 0..1, 300), set(Rejected, 0..1, 300)];
+        let mixed = Send(vec![(0, 1), (1, 16), (2, 16)], Layout::Shuffled);
+        let steps = vec![send(1, 1), Start, WaitMs(1_000), mixed, Settle];
+        let case = Case { batch: 16, concurrency: 32, ..case(100_000, settings, sets, steps) };
+        let outcome = run(&case);
+        assert_eq!(outcome.fault, None, "{settings:?}");
+        assert!(outcome.fired.contains("excuse BreakerSearches"), "{settings:?}");
+    }
+}
+
 /// Each of these cases must pass without an excuse. Returns the longest wait of a healthy record.
 fn check(case: &Case) -> Duration {
     let outcome = run(case);

@@ -134,6 +134,11 @@ impl Breaker {
         self.circuit.restart();
     }
 
+    /// See [`Circuit::batch_rejected`].
+    pub(super) fn batch_rejected(&mut self) {
+        self.circuit.batch_rejected();
+    }
+
     /// A turn has succeeded. Returns true if that closed the breaker.
     #[inline]
     pub(super) fn succeeded(

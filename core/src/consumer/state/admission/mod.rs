@@ -225,6 +225,12 @@ impl Admission {
         self.breaker.as_mut().is_some_and(Breaker::close)
     }
 
+    pub(super) fn batch_rejected(&mut self) {
+        if let Some(breaker) = &mut self.breaker {
+            breaker.batch_rejected();
+        }
+    }
+
     pub(super) fn restart_outage(&mut self) {
         if let Some(breaker) = &mut self.breaker {
             breaker.restart();

@@ -9,8 +9,8 @@ use crate::consumer::attempt::Running;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::short_turns::FailedBatch;
-use crate::executor::{Order, Scope, Turn, TurnId};
-use crate::failure::Failure;
+use crate::executor::{ExtendedExecutor, Order, Scope, Turn, TurnId};
+use crate::failure::{Class, Failure};
 use crate::types::{GroupKey, PartitionId};
 
 impl State {
@@ -22,6 +22,12 @@ impl State {
         let scope =
             self.batch_scope(claim.partition, running.group.as_ref().map(GroupKey::detached));
         self.short_turns.shorten(scope, batch, |it| self.executor.explain(it).is_some());
+        if failure.class() != Class::Transient {
+            self.admission.batch_rejected();
+            if let Some(executor) = self.executor.extended_mut() {
+                executor.tenant_batch_rejected(running.id);
+            }
+        }
     }
 
     /// Cuts the turn to the length that [`shorten_turns`](Self::shorten_turns) has set for its group, if any.

@@ -150,6 +150,16 @@ impl Chains {
         }
     }
 
+    /// The service has rejected the batch of this running turn, which the circuit breaker may have started as a probe.
+    pub(crate) fn tenant_batch_rejected(&mut self, turn: TurnId) {
+        if let Some(tenants) = &mut self.tenants
+            && let Some(&(id, _)) = tenants.running.get(&turn)
+        {
+            tenants.all[id as usize].circuit.batch_rejected();
+            tenants.update(id);
+        }
+    }
+
     /// Call this before the turn is completed. Returns the tenant if that has closed its circuit breaker.
     pub(crate) fn tenant_turn_ended(
         &mut self,
