@@ -85,7 +85,7 @@
 //!
 //! | Field | Meaning |
 //! |---|---|
-//! | `complete` | Whether every replica that matters has answered |
+//! | `complete` | Whether every replica that matters has answered. The status is also incomplete while none has joined the subscription |
 //! | `warning` | If not, what is missing. Without peers, it and `owner` name the member that owns a key |
 //! | `replicas` | The `address`, `member`, `state` and `error` of each. The states are `ok`, `unreachable`, `slow`, `older_version`, `unauthorized`, `other_log`, `failed`, and `not_asked` for a member that no peer answered for |
 //!

@@ -23,6 +23,9 @@ fn it_joins_only_when_the_endpoint_is_up_and_can_be_stopped_before() {
         assert!(sidecar.wait_for("waiting for http://").contains("refused"));
         assert!(sidecar.is("live") && !sidecar.is("ready"));
     }
+    let view = folder.run(&format!("admin --url {} status", first.wait_for("admin: "))).out;
+    assert!(view.contains("incomplete view; lag at least 0"), "{view}");
+    assert!(view.contains("procession status LOG"), "{view}");
     first.stop();
     // A member would have created the subscription.
     assert!(!folder.ok("status log --json").contains(r#""subscription":"s""#));

@@ -81,6 +81,15 @@ fn a_key_of_another_partitioner_is_explained_and_send_refuses_it() {
     let found = folder.fields(&explain, "unfinished partition routed_partition");
     assert_eq!(found, serde_json::json!([2, 1, 0]));
     assert!(send("").contains("-X partitioner=consistent_random"));
+
+    // Once the key is parked, the backlog no longer shows its partition.
+    let park = format!("--park kafka://{}/{}", variable("PROCESSION_KAFKA"), topic("cli-crc-park"));
+    folder
+        .run(&format!("consume {log} --subscription {name} --until-end {park} --exec exit 65"))
+        .ok();
+    assert_eq!(folder.fields(&explain, "state"), serde_json::json!(["unknown"]));
+    let found = folder.fields(&format!("{explain} {park}"), "state partition");
+    assert_eq!(found, serde_json::json!(["parked", 1]));
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(super) async fn explain(call: &Call<'_>) -> Response {
     if let Some(group) = groups.iter().find(|it| is_elsewhere(it)) {
         let silent = describe_silent(&replicas);
         let warning = match (group["owner"].as_str(), call.has_peers) {
-            (None, _) => "no owner of the key is known now; repeat the request".to_owned(),
+            (None, _) => "no owner of the key is known now; repeat the request, or use `procession explain`, which reads the logs".to_owned(),
             (Some(owner), false) => {
                 format!(
                     "the member {owner} owns the key; ask it, or configure `Admin::peers` or `--admin-peer`"

@@ -61,8 +61,14 @@ fn merge(here: Replica, peers: Vec<Replica>, has_peers: bool) -> Value {
     view["partitions"] = json!(partitions(&replicas, &members));
 
     add_missing(&mut replicas, &members);
-    let is_complete = replicas.iter().all(Replica::is_ok);
-    if !is_complete && has_peers {
+    let has_joined = !replicas.iter().all(is_joining);
+    let is_complete = has_joined && replicas.iter().all(Replica::is_ok);
+    if !has_joined {
+        view["warning"] = json!(
+            "no replica in this view has joined the subscription, so its lag and parked keys are unknown; \
+             `procession status LOG` and `procession parked list` read them from the logs"
+        );
+    } else if !is_complete && has_peers {
         view["warning"] = json!(format!("the view lacks {}", describe_silent(&replicas)));
         view["health"]["ready"] = json!(false);
     } else if !is_complete {
@@ -75,6 +81,11 @@ fn merge(here: Replica, peers: Vec<Replica>, has_peers: bool) -> Value {
     (view["members"], view["complete"]) = (members, json!(is_complete));
     view["peers"] = json!(has_peers);
     view
+}
+
+/// Whether it has no assignment. With HTTP push, that also holds after it has left because its service is down.
+fn is_joining(replica: &Replica) -> bool {
+    items(&replica.body["health"]["problems"]).iter().any(|it| it["kind"] == "joining")
 }
 
 /// The objects of a list in all replicas, each with its member's name in the field `label`.

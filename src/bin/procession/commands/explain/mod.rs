@@ -224,10 +224,33 @@ impl<'a> Subject<'a> {
         }
         if all.iter().any(|(_, it)| it.state != State::Idle) {
             all.retain(|(_, it)| it.state != State::Idle);
-        } else if let Some(routed) = routed {
-            all = vec![routed];
+        } else if let Some((key, mut routed)) = routed {
+            if routed.state == State::Idle
+                && let Some(other) = self.unchecked_partition().await?
+            {
+                routed.state = State::Unknown;
+                routed.advice = format!(
+                    "Partition {other} has parked keys, and this may be one if its producer uses another partitioner. Pass the subscription's park log as --park."
+                );
+            }
+            all = vec![(key, routed)];
         }
         Ok(all)
+    }
+
+    /// The first partition that has parked keys in a log that `--park` does not name.
+    async fn unchecked_partition(&self) -> Result<Option<Partition>, CliError> {
+        for partition in (0..self.log.readable_partitions().get()).map(Partition::new) {
+            let progress = self.offsets.progress(partition).await?.unwrap_or_default();
+            if lacks_park_log(&progress, &self.entries_of(partition)) {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    fn entries_of(&self, partition: Partition) -> Vec<&'a Entry<'a>> {
+        self.entries.iter().copied().filter(|(_, it)| it.origin.partition == partition).collect()
     }
 
     async fn explain_key(
@@ -250,8 +273,7 @@ impl<'a> Subject<'a> {
         let unrouted = own.map(|(_, it)| it.origin.partition).filter(|it| !routes.contains(it));
         let (mut parts, mut unchecked) = (Vec::new(), Vec::new());
         for partition in partition.or(unrouted).map_or(routes, |known| vec![known]) {
-            let mut entries = self.entries.clone();
-            entries.retain(|(_, it)| it.origin.partition == partition);
+            let entries = self.entries_of(partition);
             let progress = self.offsets.progress(partition).await?;
             let of = (&self.args.log.location, self.name, partition);
             let deleted = progress.as_ref().and_then(|it| Deleted::find(of, &earliest, it));
@@ -358,7 +380,7 @@ async fn explain<'a>(
     }
     if advice.is_empty() && !lacks_park_log {
         advice.push(format!(
-            "With an ordering key, use `procession admin explain`: this command searches only record keys.\nNothing to do for any other consumer. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format."
+            "With an ordering key, use `procession admin explain`: this command searches only record keys.\nNothing to do if the consumer has no ordering key. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format."
         ));
     }
     let now = Timestamp::from(SystemTime::now()).as_millis();

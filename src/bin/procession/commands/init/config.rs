@@ -7,7 +7,7 @@ use super::report::{Entry, Role};
 use crate::output::names::shell_word;
 
 const SETTINGS: &str = r#"
-# Retry a failing record for this long before its key is parked. An outage parks nothing.
+# Retry a failing record for this long before its key is parked. The time does not count while the service is down.
 retry_for = "10m"
 circuit_breaker = true
 # End a request or command that hangs. A request may still run, so the service must check ce-fencingtoken.
