@@ -226,7 +226,8 @@ impl<'a> Subject<'a> {
             all.retain(|(_, it)| it.state != State::Idle);
         } else if let Some((key, mut routed)) = routed {
             if routed.state == State::Idle
-                && let Some(other) = self.unchecked_partition().await?
+                && let Some((other, _)) =
+                    found.progress.iter().find(|(at, it)| lacks_park_log(it, &self.entries_of(*at)))
             {
                 routed.state = State::Unknown;
                 routed.advice = format!(
@@ -236,17 +237,6 @@ impl<'a> Subject<'a> {
             all = vec![(key, routed)];
         }
         Ok(all)
-    }
-
-    /// The first partition that has parked keys in a log that `--park` does not name.
-    async fn unchecked_partition(&self) -> Result<Option<Partition>, CliError> {
-        for partition in (0..self.log.readable_partitions().get()).map(Partition::new) {
-            let progress = self.offsets.progress(partition).await?.unwrap_or_default();
-            if lacks_park_log(&progress, &self.entries_of(partition)) {
-                return Ok(Some(partition));
-            }
-        }
-        Ok(None)
     }
 
     fn entries_of(&self, partition: Partition) -> Vec<&'a Entry<'a>> {

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use procession::{Budget, Error, GroupKey, Log, Partition, Position, SubscriptionOffsets, Want};
+use procession::{
+    Budget, Error, GroupKey, Log, Partition, Position, Progress, SubscriptionOffsets, Want,
+};
 
 use crate::output::KeyName;
 
@@ -12,6 +14,8 @@ const READ: Budget = Budget::new(10_000, 1 << 20);
 pub(super) struct Found {
     pub(super) places: BTreeSet<(GroupKey, Partition)>,
     pub(super) is_complete: bool,
+    /// The committed progress of each partition.
+    pub(super) progress: Vec<(Partition, Progress)>,
 }
 
 /// Reads the partitions in turn, because a stuck key is near the committed offset of its own.
@@ -22,10 +26,11 @@ pub(super) async fn search(
 ) -> Result<Found, Error> {
     let bounds =
         log.ends(Position::Earliest).await?.into_iter().zip(log.ends(Position::End).await?);
-    let mut unread = VecDeque::new();
+    let (mut unread, mut progress) = (VecDeque::new(), Vec::new());
     for ((start, end), partition) in bounds.zip((0..).map(Partition::new)) {
-        let committed = offsets.progress(partition).await?.unwrap_or_default().next;
-        unread.push_back((partition, start.max(committed)..end));
+        let committed = offsets.progress(partition).await?.unwrap_or_default();
+        unread.push_back((partition, start.max(committed.next)..end));
+        progress.push((partition, committed));
     }
     let (mut places, mut left) = (BTreeSet::new(), SEARCH_MAX);
     while let Some((partition, range)) = unread.pop_front() {
@@ -35,7 +40,7 @@ pub(super) async fn search(
         let chunk =
             log.read(&[Want { partition, from: range.start, max: READ }], READ).await?.pop();
         let Some(chunk) = chunk.filter(|it| it.next > range.start && !left.is_spent()) else {
-            return Ok(Found { places, is_complete: false });
+            return Ok(Found { places, is_complete: false, progress });
         };
         for stored in &chunk.records {
             left = left.minus(Budget::new(1, stored.record.size_bytes() as u64));
@@ -45,5 +50,5 @@ pub(super) async fn search(
         }
         unread.push_back((partition, chunk.next..range.end));
     }
-    Ok(Found { places, is_complete: true })
+    Ok(Found { places, is_complete: true, progress })
 }
