@@ -230,8 +230,10 @@ impl<'a> Subject<'a> {
                     found.progress.iter().find(|(at, it)| lacks_park_log(it, &self.entries_of(*at)))
             {
                 routed.state = State::Unknown;
+                // Only the advice to redrive its dead letters still holds.
+                let redrive = if routed.letters > 0 { routed.advice + "\n" } else { String::new() };
                 routed.advice = format!(
-                    "Partition {other} has parked keys, and this may be one if its producer uses another partitioner. Pass the subscription's park log as --park."
+                    "{redrive}Partition {other} has parked keys, and this may be one if its producer uses another partitioner. Pass the subscription's park log as --park."
                 );
             }
             all = vec![(key, routed)];
