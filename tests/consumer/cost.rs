@@ -1,17 +1,14 @@
 //! Work per record does not grow with the backlog or with the number of waiting groups.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
-use procession::{
-    Budget, Chains, Chunk, Claim, Completed, ConsumerBuilder, Explain, Failure, GroupExecutor,
-    Hold, Letters, Load, Next, Offset, Policy, Progress, Revoke, Scope, Turn, TurnId, Verdict,
-};
+use procession::{Budget, Chains, ConsumerBuilder, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, long_back_off, ms, run_during};
+use crate::custom_executor::CountsLookups;
 use crate::support::metered::{Metered, padded};
 use crate::support::{Effects, Virtual, fill, round_robin};
 
@@ -134,52 +131,6 @@ fn blocked_groups_are_not_rescanned_to_find_the_end() {
         }
     });
     assert!(lookups.load(Ordering::SeqCst) <= 10_000, "{lookups:?} lookups");
-}
-
-/// Counts the calls of `explain`.
-struct CountsLookups(Chains, Arc<AtomicUsize>);
-
-impl GroupExecutor for CountsLookups {
-    fn explain(&self, scope: &Scope) -> Option<Explain> {
-        self.1.fetch_add(1, Ordering::SeqCst);
-        self.0.explain(scope)
-    }
-    fn assign(&mut self, claim: Claim, progress: &Progress, now: Instant) {
-        self.0.assign(claim, progress, now);
-    }
-    fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant) {
-        self.0.admit(claim, chunk, now);
-    }
-    fn next(&mut self, now: Instant) -> Next {
-        self.0.next(now)
-    }
-    fn complete(&mut self, id: TurnId, verdict: Verdict, now: Instant) -> Completed {
-        self.0.complete(id, verdict, now)
-    }
-    fn gone(&mut self, claim: Claim, offset: Offset, now: Instant) -> Completed {
-        self.0.gone(claim, offset, now)
-    }
-    fn hold(&mut self, scope: &Scope, how: Option<Hold>) {
-        self.0.hold(scope, how);
-    }
-    fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
-        self.0.revoke(claim, how)
-    }
-    fn progress(&mut self, claim: Claim) -> Option<Progress> {
-        self.0.progress(claim)
-    }
-    fn committed(&mut self, claim: Claim, progress: &Progress) {
-        self.0.committed(claim, progress);
-    }
-    fn credit(&mut self) -> Option<(Claim, Budget)> {
-        self.0.credit()
-    }
-    fn is_full(&self, claim: Claim) -> bool {
-        self.0.is_full(claim)
-    }
-    fn load(&self) -> Load {
-        self.0.load()
-    }
 }
 
 #[test]

@@ -4,6 +4,8 @@
 
 #[path = "../support/common.rs"]
 mod common;
+#[path = "../support/custom_executor.rs"]
+mod custom_executor;
 #[path = "../support/logs.rs"]
 mod logs;
 #[path = "../support/mod.rs"]

@@ -7,12 +7,14 @@ use std::sync::{Arc, Mutex};
 use futures::StreamExt;
 use futures::future::{Either, select};
 use procession::{
-    Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Event, Failure, Key, Letters,
-    LocalMembership, Log, Offset, OffsetStore, Order, Partition, Policy, Position, Turn,
+    Chains, ChainsOptions, Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Event, Failure,
+    Key, Letters, LocalMembership, Log, Offset, OffsetStore, Order, Partition, Policy, Position,
+    Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;
 
+use crate::custom_executor::CountsLookups;
 use crate::faulty_logs::silent_log;
 use crate::shop::{Shop, beside, ms};
 use crate::support::hooked::{Call, Hooked};
@@ -194,9 +196,11 @@ fn a_crash_between_a_letter_and_the_progress_leaves_one_letter_and_runs_nothing_
 }
 
 /// Without an order, the first record is still running when the second one fails. The next run always has an order.
+/// The custom executor does not report its order.
 #[test]
 fn after_a_crash_a_dead_letter_covers_earlier_records_only_if_they_ran_in_order() {
-    for (order, repeats) in [(Order::PerGroup, 0), (Order::PerPartition, 0), (Order::Unordered, 1)]
+    let cases = [(Order::PerGroup, 0), (Order::PerPartition, 0), (Order::Unordered, 1)];
+    for ((order, repeats), is_custom) in cases.into_iter().flat_map(|it| [(it, false), (it, true)])
     {
         let (world, log, dead) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
         let (store, starts) = (MemoryStore::new(), Arc::new(Mutex::new(Vec::new())));
@@ -205,9 +209,14 @@ fn after_a_crash_a_dead_letter_covers_earlier_records_only_if_they_ran_in_order(
             for order in [order, Order::PerGroup] {
                 starts.lock().unwrap().clear();
                 let starts = Arc::clone(&starts);
-                let run = ConsumerBuilder::new("test", log.clone(), store.clone())
+                let builder = ConsumerBuilder::new("test", log.clone(), store.clone());
+                let chains = Chains::new(ChainsOptions::new().order(order));
+                let builder = match is_custom {
+                    true => builder.executor(CountsLookups(chains, Arc::default())),
+                    false => builder.order(order),
+                };
+                let run = builder
                     .runtime(world.clone())
-                    .order(order)
                     .on_exhausted(Policy::dead_letter(dead.clone()))
                     .run(move |turn: Turn| {
                         starts.lock().unwrap().push(turn.offset());
@@ -224,7 +233,7 @@ fn after_a_crash_a_dead_letter_covers_earlier_records_only_if_they_ran_in_order(
                 assert_eq!(Letters::new(dead.clone()).show("a").await.unwrap().len(), 1);
             }
         });
-        assert_eq!(*starts.lock().unwrap(), vec![Offset::ZERO; repeats], "{order:?}");
+        assert_eq!(*starts.lock().unwrap(), vec![Offset::ZERO; repeats], "{order:?}, {is_custom}");
     }
 }
 

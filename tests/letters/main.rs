@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+#[path = "../support/custom_executor.rs"]
+mod custom_executor;
 #[path = "../support/mod.rs"]
 mod support;
 

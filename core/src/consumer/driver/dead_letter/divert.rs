@@ -8,7 +8,6 @@ use crate::consumer::driver::wait::{run_jobs, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{DivertWrite, WriteResult};
 use crate::dead_letter::{Letter, end_of, for_each, with_tenant};
-use crate::executor::Order;
 use crate::log::{Batch, Log, Outcome, Position};
 use crate::sorted_map::SortedMap;
 use crate::types::{Offset, Timestamp};
@@ -31,10 +30,9 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
     let writes = resolve_in_doubt(engine, log, writes).await;
     let Some(first) = writes.first() else { return };
     let time = Timestamp::from(engine.runtime.wall());
-    let (position, order) =
-        engine.locked(|state| (state.dead_letters().write_position(first), state.ordering()));
+    let position = engine.locked(|state| state.dead_letters().write_position(first));
     let letters = writes.iter().flat_map(|DivertWrite { turn, target, key, partition, .. }| {
-        let marks_order = !target.kind.holds() && order != Order::Unordered && !turn.is_redriven();
+        let marks_order = !target.kind.holds() && engine.locked(|state| state.is_in_order(turn));
         let mut previous = None;
         turn.records().iter().map(move |stored| {
             // Only the first record has failed; the others follow it.

@@ -20,6 +20,19 @@ impl State {
         self.executor.ordering()
     }
 
+    /// Whether all earlier records of an open turn's group are finished. A custom executor must confirm that, because
+    /// `ordering` has a default, which a wrapper around an unordered executor may have kept.
+    pub(crate) fn is_in_order(&self, turn: &Turn) -> bool {
+        let is_head =
+            || self.executor.explain(&turn.scope()).is_some_and(|it| it.head == turn.offset());
+        match self.ordering() {
+            _ if turn.is_redriven() => false,
+            Order::Unordered => false,
+            Order::PerGroup if self.has_custom_executor() => is_head(),
+            _ => true,
+        }
+    }
+
     /// Returns the chunk if it can be admitted without looking up its barriers.
     pub(crate) fn queue_for_barriers(
         &mut self,
