@@ -60,6 +60,8 @@ struct Record {
     other_version: Option<Version>,
     /// A command changed it while a consumer was redriving it. This only selects the rule's name.
     raced: bool,
+    /// It has begun a redriven turn in this claim, and has neither succeeded nor failed permanently since.
+    is_in_redrive: bool,
     /// A letter from before a seek. Commands on it do not affect the replay.
     stale_letter: Option<Listed>,
     /// A seek asks for its source, but its letter stays in front of one whose source is gone. If that is dropped
@@ -266,6 +268,7 @@ impl<'a> Model<'a> {
         record.detached &= redriven;
         (record.may_be_in_source, record.may_lack_letter) = (false, false);
         record.has_letter &= redriven;
+        record.is_in_redrive = redriven;
         let rule = match record.need {
             Need::Never(rule) => rule,
             Need::Done => "ran again or late without a crash",
@@ -324,6 +327,7 @@ impl<'a> Model<'a> {
 
     fn turn_ended(&mut self, key: Key, done: &[Id], rejected: Option<Id>) {
         self.running.remove(&key);
+        done.iter().chain(&rejected).for_each(|id| self.record(*id).is_in_redrive = false);
         for id in done {
             if self.scenario.has(Feature::KeepNewest) && !self.record(*id).detached {
                 let older = self.records.range_mut(..id).map(|(_, record)| record);
@@ -541,7 +545,9 @@ impl<'a> Model<'a> {
     fn change(&mut self, letters: &[Listed], change: impl Fn(&mut Record)) {
         let is_running = !self.members.is_empty();
         for letter in letters {
-            let raced = is_running && letter.redriving;
+            // The successors of a released key run from the dead-letter log too, but are not listed as redriving.
+            let is_retried = self.records.get(&letter.id).is_some_and(|it| it.is_in_redrive);
+            let raced = is_running && (letter.redriving || is_retried);
             // Only a consumer beside the log's writer, with its own handler, knows of a command when it returns.
             let is_on_its_way = raced && !self.scenario.is_simulated();
             self.update(&[*letter], |it| {
@@ -585,6 +591,7 @@ impl Record {
 
     fn end_claim(&mut self) {
         self.may_lack_letter |= self.failed && !self.has_letter;
+        self.is_in_redrive = false;
     }
 
     fn make_optional(&mut self) {
