@@ -142,6 +142,8 @@ impl Chains {
             }
             self.groups.get_mut(chain).detach_name();
             self.evicting.insert(slot);
+        } else if !self.evicting.is_empty() && live.cursors.is_tenant(index) {
+            self.evict_new_record(slot, entry, now);
         }
         true
     }

@@ -82,6 +82,10 @@ impl Chains {
         Usage { held: self.held.bytes, room: self.claims.pool().budget().bytes }
     }
 
+    fn window_usage(&self, live: &LiveClaim) -> Usage {
+        Usage { held: live.main_held().bytes, room: live.ceiling(self.claims.pool()).bytes }
+    }
+
     /// Whether the member as a whole is short of bytes, once it has evicted any.
     #[inline]
     pub(super) fn needs_eviction(&self) -> bool {
@@ -100,8 +104,7 @@ impl Chains {
         if live.entries.evicted() == 0 {
             self.evicting.remove(&slot);
         }
-        let window =
-            Usage { held: live.main_held().bytes, room: live.ceiling(self.claims.pool()).bytes };
+        let window = self.window_usage(live);
         let (is_needed, changes) = (self.needs_eviction(), self.changes());
         let has_evicted = is_needed || self.evicting.contains(&slot);
         let search = &mut self.claims.live_mut(slot)?.search;
@@ -183,6 +186,41 @@ impl Chains {
         }
         let is_full = cursor.held + bytes > cursor.room;
         keeps_offsets && is_full && (cursor.held > 0 || self.usage().is_short())
+    }
+
+    /// Drops the payload of a record that has just joined a waiting group, if its claim already evicts. Otherwise the
+    /// reader would fill its room and wait for the next check, once for every few megabytes of a backlog.
+    #[cold]
+    pub(super) fn evict_new_record(&mut self, slot: u32, entry: u32, now: Nanos) {
+        let Some(live) = self.claims.live(slot).filter(|_| self.evicting.contains(&slot)) else {
+            return;
+        };
+        let chain = live.entries.chain_of(entry);
+        let it = self.groups.get(chain);
+        let cursor = it.is_isolated().then(|| it.cursor_index());
+        let reader = cursor.map_or_else(|| self.window_usage(live), |it| live.cursors.usage(it));
+        let activity = self.activity(live, chain, true);
+        let may_find_work = match activity {
+            // A deferred turn may mean that the whole partition is paused.
+            Activity::Waits => !it.is_deferred(),
+            // A tenant that is down borrows room to find a group to probe with, which needs no payloads.
+            Activity::Queued => cursor.is_none_or(|it| live.cursors.loan(it).is_down),
+            Activity::Runs | Activity::Hangs => false,
+        };
+        if !may_find_work || reader.is_small() || self.horizon(slot, now).is_none() {
+            return;
+        }
+        let Some(live) = self.claims.live_mut(slot) else { return };
+        let offset = live.window.offset(entry);
+        if live.horizon.get().is_some_and(|it| !it.is_last_resort && it.from <= offset) {
+            let freed = live.entries.evict(entry);
+            live.count_evicted(cursor, freed);
+            let it = self.groups.get_mut(chain);
+            it.detach_name();
+            if it.len == 1 && activity == Activity::Queued {
+                live.entries.get_mut(entry).set_queued();
+            }
+        }
     }
 
     /// If reloads wait for room, drops the reloaded payloads that no turn needs now.

@@ -117,6 +117,9 @@ impl Chains {
         // Records finished before the claim get no entry.
         if let Some(id) = live.window.deliver(stored.offset) {
             self.append(slot, id, stored, lookup, bytes, now);
+            if !self.evicting.is_empty() {
+                self.evict_new_record(slot, id, now);
+            }
         } else if let Some(tenants) = &mut self.tenants {
             tenants.finished_before(slot, stored.offset, stored.key());
         }

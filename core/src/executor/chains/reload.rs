@@ -37,8 +37,7 @@ impl Chains {
     pub(crate) fn reload_size(&self, claim: Claim, offset: Offset) -> Option<Budget> {
         let (live, chain) = self.pending_load(claim, offset)?;
         let bytes = reload_room(self.usage(), self.reloaded_bytes).clamp(1, RELOAD_MAX.bytes);
-        if self.tenants.as_ref().is_some_and(|it| it.awaits(chain) && !it.is_stopped(it.of(chain)))
-        {
+        if self.tenants.as_ref().is_some_and(|it| it.awaits(chain) && it.reads_ahead(chain)) {
             // The tenant's next records have not asked yet.
             return Some(Budget::new(RELOAD_MAX.records, bytes));
         }
@@ -123,7 +122,9 @@ impl Chains {
 
     fn wanted(&self, live: &LiveClaim, chain: u32, has_asked: bool) -> Option<Wanted> {
         let it = Some(self.groups.get(chain)).filter(|it| it.len > 0)?;
-        let asks_soon = !self.bodies_strict && self.activity(live, chain, true) == Activity::Runs;
+        let asks_soon = !self.bodies_strict
+            && self.activity(live, chain, true) == Activity::Runs
+            && self.tenants.as_ref().is_none_or(|it| it.reads_ahead(chain));
         (has_asked || asks_soon).then(|| Wanted {
             entry: live.entries.first(it.tail),
             left: self.records_wanted(live, chain),

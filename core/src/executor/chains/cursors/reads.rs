@@ -50,6 +50,12 @@ impl Cursors {
         // Tenants never wait for others, and none waits for them.
         let pace = |it: &Group| it.pace.per_offset(now).filter(|_| it.tenant.is_none());
         let mut behind: Vec<_> = behind.map(|it| (it, it.quarters(max), pace(it))).collect();
+        // Groups that are still at their first record share one pass, which starts at the lowest of their cursors.
+        let mut has_pass = false;
+        behind.retain(|(group, held, pace)| {
+            let shares = group.tenant.is_none() && pace.is_none() && (1..=quarters).contains(held);
+            !shares || !std::mem::replace(&mut has_pass, true)
+        });
         behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
         let (mut need, mut slowdown) = (Need::Nothing, None);
         for &(group, _, pace) in behind.iter().filter(|(_, held, _)| *held <= quarters) {

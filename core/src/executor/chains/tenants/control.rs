@@ -172,6 +172,7 @@ impl Chains {
         let ((id, since), now) = (tenants.running.remove(&turn)?, tenants.now);
         let tenant = &mut tenants.all[id as usize];
         tenant.share.ended(now - since, now);
+        tenant.successes = if succeeded { tenant.successes.saturating_add(1) } else { 0 };
         if succeeded {
             tenant.doubted_until = 0;
         }

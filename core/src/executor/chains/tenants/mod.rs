@@ -90,9 +90,11 @@ struct Tenant {
     /// breaker is open.
     failed_in_log: HashSet<u64>,
     ready: Ready,
-    /// The chain for whose [payload](loads) it waits, and the one that has got it and is next.
-    awaited: Option<u32>,
-    loaded: Option<u32>,
+    /// The chains for whose [payloads](loads) it waits, and those that have got them and are next.
+    awaited: Vec<u32>,
+    loaded: VecDeque<u32>,
+    /// How many of its latest turns have succeeded in a row.
+    successes: u8,
     /// Turns of the redrive executor that wait for its limits.
     redrives: VecDeque<Turn>,
     /// By partition slot, ascending: none of its records at or above this offset is finished.
@@ -314,7 +316,7 @@ impl Tenants {
         let Tenant { ready, circuit, loaded, .. } = &mut self.all[id as usize];
         let is_ready =
             |it: &u32| self.of_chain[*it as usize] == id && groups.get(*it).state == State::Ready;
-        let chain = if let Some(chain) = loaded.take().filter(is_ready) {
+        let chain = if let Some(chain) = std::iter::from_fn(|| loaded.pop_front()).find(is_ready) {
             ready.remove(groups, chain, groups.get(chain).len);
             Some(chain)
         } else if circuit.is_open() && circuit.gives_up_until() <= self.now {
@@ -407,11 +409,12 @@ impl Tenants {
     /// When the tenant may start a turn; `Nanos::MAX` if that depends on more than time.
     fn not_before(&self, tenant: &Tenant) -> Nanos {
         let Tenant { is_paused, share, circuit, ready, postponed_until, .. } = tenant;
-        let is_capped = self.caps.get(&tenant.name).is_some_and(|turns| share.running() >= *turns);
+        let turns = share.running() + tenant.awaited.len();
+        let is_capped = self.caps.get(&tenant.name).is_some_and(|cap| turns >= *cap);
         if *is_paused
             || is_capped
-            || tenant.awaited.is_some()
-            || share.running() >= share.turns_max(self.concurrency)
+            || tenant.awaits_enough_loads()
+            || turns >= share.turns_max(self.concurrency)
         {
             return Nanos::MAX;
         }
@@ -484,7 +487,7 @@ impl Tenant {
     /// Whether it needs a shared probe in an outage. Until it is known to be down, its new groups do not.
     fn shares_probes(&self) -> bool {
         self.circuit.awaits_probe()
-            && self.loaded.is_none()
+            && self.loaded.is_empty()
             && !(self.circuit.is_weak() && self.ready.has_untried())
     }
 
