@@ -9,7 +9,9 @@ impl Tenant {
     /// lose the free workers to hung tenants during each read.
     pub(super) fn awaits_enough_loads(&self) -> bool {
         let is_paced = || self.circuit.is_open() || self.share.limits().turns_per_second.is_some();
-        !self.awaited.is_empty() && (is_paced() || self.awaited.len() > self.successes.into())
+        !self.awaited.is_empty()
+            && self.loaded.is_empty()
+            && (is_paced() || self.awaited.len() > self.successes.into())
     }
 }
 
@@ -20,6 +22,7 @@ impl Tenants {
         let tenant = &mut self.all[id as usize];
         if was_queued || tenant.circuit.is_open() {
             tenant.awaited.push(chain);
+            tenant.loaded.clear();
             self.count_shared_probe(id);
             self.update(id);
         }
@@ -30,7 +33,7 @@ impl Tenants {
             let id = self.of(chain);
             let tenant = &mut self.all[id as usize];
             tenant.awaited.retain(|it| *it != chain);
-            tenant.loaded.push_back(chain);
+            tenant.loaded.push(chain);
             self.update(id);
         }
     }

@@ -90,9 +90,10 @@ struct Tenant {
     /// breaker is open.
     failed_in_log: HashSet<u64>,
     ready: Ready,
-    /// The chains for whose [payloads](loads) it waits, and those that have got them and are next.
+    /// The chains for whose [payloads](loads) it waits, and those that have got them and are next. The last one to
+    /// arrive runs first, because the earlier payloads may have been evicted to make room for it.
     awaited: Vec<u32>,
-    loaded: VecDeque<u32>,
+    loaded: Vec<u32>,
     /// How many of its latest turns have succeeded in a row.
     successes: u8,
     /// Turns of the redrive executor that wait for its limits.
@@ -316,7 +317,7 @@ impl Tenants {
         let Tenant { ready, circuit, loaded, .. } = &mut self.all[id as usize];
         let is_ready =
             |it: &u32| self.of_chain[*it as usize] == id && groups.get(*it).state == State::Ready;
-        let chain = if let Some(chain) = std::iter::from_fn(|| loaded.pop_front()).find(is_ready) {
+        let chain = if let Some(chain) = std::iter::from_fn(|| loaded.pop()).find(is_ready) {
             ready.remove(groups, chain, groups.get(chain).len);
             Some(chain)
         } else if circuit.is_open() && circuit.gives_up_until() <= self.now {
