@@ -134,8 +134,7 @@ impl Chains {
 
     /// Makes room in the isolated tenants that a loan has not helped, and limits the memory of cursors whose records
     /// are larger than their room.
-    pub(super) fn evict_isolated(&mut self, is_busy: bool, now: Nanos) {
-        let is_short = self.usage().is_short();
+    pub(super) fn evict_isolated(&mut self, is_short: bool, is_busy: bool, now: Nanos) {
         for slot in self.isolating.clone() {
             let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else { continue };
             let indexes = match is_short {

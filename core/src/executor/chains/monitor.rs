@@ -35,6 +35,7 @@ impl Chains {
         if !self.lag_check.begin(self.changes(), now) {
             return self.time.instant(self.lag_check.next_at(self.changes())?);
         }
+        let was_short = self.needs_eviction();
         let due = (0..self.claims.len()).flat_map(|slot| {
             let eviction = self.evict_in_window(slot, false, now, &may_isolate);
             if are_few {
@@ -45,7 +46,7 @@ impl Chains {
             [eviction, tenants, self.check_claim(slot, false, now, &may_isolate)]
         });
         let due = due.flatten().min();
-        self.check_member(false, now);
+        self.check_member(was_short, false, now);
         // A turn becomes stuck by time alone, which lifts the limits for batches and large records.
         let may_hang =
             self.turns.len() > 0 && (self.turn_records_max > 1 || !self.usage().is_small());
@@ -71,6 +72,7 @@ impl Chains {
             return;
         }
         let is_slow = is_member_slow(self.finished - finished, now - since);
+        let was_short = self.needs_eviction();
         for slot in 0..self.claims.len() {
             self.evict_in_window(slot, true, now, &may_isolate);
             if is_slow {
@@ -84,12 +86,13 @@ impl Chains {
                 self.check_claim(slot, true, now, &may_isolate);
             }
         }
-        self.check_member(true, now);
+        self.check_member(was_short, true, now);
     }
 
-    fn check_member(&mut self, is_busy: bool, now: Nanos) {
+    /// `was_short`: the member lacked bytes before its windows evicted. What they free may last for only one read.
+    fn check_member(&mut self, was_short: bool, is_busy: bool, now: Nanos) {
         self.divide_loans(now);
-        self.evict_isolated(is_busy, now);
+        self.evict_isolated(was_short || self.usage().is_short(), is_busy, now);
         self.evict_reloaded(is_busy, now);
         let is_asking =
             |slot| self.claims.live(slot).is_some_and(|it| it.horizon.was_just_asked(now));

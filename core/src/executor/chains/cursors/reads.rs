@@ -41,7 +41,7 @@ impl Cursors {
         self.behind.iter().any(|(_, index)| is_short(*index))
     }
 
-    /// The read for the [short](Self::is_any_short) group that was served longest ago, and need not wait.
+    /// The read for a [short](Self::is_any_short) group that need not wait.
     pub(in super::super) fn next_read(&self, max: Budget, quarters: u64, now: Nanos) -> Need {
         if self.behind.len() > FEW_MAX {
             return self.next_read_of_many(max);
@@ -50,13 +50,11 @@ impl Cursors {
         // Tenants never wait for others, and none waits for them.
         let pace = |it: &Group| it.pace.per_offset(now).filter(|_| it.tenant.is_none());
         let mut behind: Vec<_> = behind.map(|it| (it, it.quarters(max), pace(it))).collect();
-        // Groups that are still at their first record share one pass, which starts at the lowest of their cursors.
-        let mut has_pass = false;
-        behind.retain(|(group, held, pace)| {
-            let shares = group.tenant.is_none() && pace.is_none() && (1..=quarters).contains(held);
-            !shares || !std::mem::replace(&mut has_pass, true)
-        });
-        behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
+        // Every second read is for the lowest cursor, which takes the others along as it reaches them. In equal turns,
+        // they would keep their distance, and each would search the whole log.
+        if self.passes.is_multiple_of(2) {
+            behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
+        }
         let (mut need, mut slowdown) = (Need::Nothing, None);
         for &(group, _, pace) in behind.iter().filter(|(_, held, _)| *held <= quarters) {
             let reach = max.records.saturating_mul(group.pace.stride());
