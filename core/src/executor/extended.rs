@@ -85,7 +85,7 @@ extended_executor! {
     fn has_blocked_reloads(self: &Self, claim: Claim, now: Instant) -> bool;
 
     // The limits and pauses of tenants.
-    fn set_concurrency(self: &mut Self, turns: usize);
+    fn set_concurrency(self: &mut Self, turns: usize, places: Option<usize>);
     fn cap_tenant(self: &mut Self, name: &GroupKey, turns: Option<usize>);
     fn set_portion(self: &mut Self, portion: Portion, now: Instant);
     fn set_tenant_limits(self: &mut Self, name: Option<&GroupKey>, limits: TenantLimits);

@@ -160,6 +160,11 @@ impl<T> CrashGuard<T> {
         self.claims.get(&partition)?.marks_below()
     }
 
+    /// How many marked turns can start at a time, if any partition marks its records.
+    pub(super) fn places(&self) -> Option<usize> {
+        self.active.iter().any(|it| self.marks_below(*it).is_some()).then_some(self.places)
+    }
+
     /// The partitions in which it looks for a record that crashes the process.
     pub(super) fn searched_partitions(&self) -> usize {
         let marking = self.active.iter().copied().filter(|it| self.marks_below(*it).is_some());

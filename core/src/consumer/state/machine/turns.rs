@@ -67,7 +67,8 @@ impl State {
     ) -> bool {
         let has_tenants = self.config.options.tenant.is_some();
         if has_tenants && let Some(executor) = self.executor.extended_mut() {
-            executor.set_concurrency(self.admission.concurrency());
+            let places = self.crash_guard.as_ref().and_then(|guard| guard.places());
+            executor.set_concurrency(self.admission.concurrency(), places);
         }
         while started.len() < room {
             if self.dependency.places(None).is_some_and(|places| self.running.len() >= places) {

@@ -7,15 +7,21 @@ use super::Tenants;
 use super::outage::Outage;
 use super::share::average;
 use crate::executor::chains::Chains;
+use crate::executor::chains::plan::tuning::STUCK_AFTER;
 use crate::executor::{
     Portion, Scope, TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId,
+    tenant_reserve,
 };
 use crate::types::{GroupKey, TenantRule};
 
 impl Chains {
-    /// Sets the consumer's concurrency, from which the default limit of a tenant follows.
-    pub(crate) fn set_concurrency(&mut self, turns: usize) {
-        if let Some(tenants) = self.tenants.as_mut().filter(|it| it.concurrency != turns) {
+    /// Sets the consumer's concurrency, from which the default limit of a tenant follows. The crash guard may allow
+    /// fewer `places`.
+    pub(crate) fn set_concurrency(&mut self, turns: usize, places: Option<usize>) {
+        let Some(tenants) = &mut self.tenants else { return };
+        let usable = places.map_or(turns, |places| places.min(turns));
+        tenants.likely_hung_max = (usable - tenant_reserve(usable)).max(1);
+        if tenants.concurrency != turns {
             tenants.concurrency = turns;
             tenants.reconfigure(None);
         }
@@ -123,6 +129,9 @@ impl Chains {
         let tenant = &mut tenants.all[id as usize];
         tenant.share.started(tenants.now);
         tenant.circuit.started(tenants.now);
+        if tenant.has_hung {
+            tenants.likely_hung.insert(turn.id());
+        }
         tenants.running.insert(turn.id(), (id, tenants.now));
         tenants.requeue(id);
     }
@@ -170,9 +179,13 @@ impl Chains {
         self.release_tenant_turn(turn, now);
         let tenants = self.tenants_at(now)?;
         let ((id, since), now) = (tenants.running.remove(&turn)?, tenants.now);
+        if !tenants.likely_hung.is_empty() {
+            tenants.likely_hung.remove(&turn);
+        }
         let tenant = &mut tenants.all[id as usize];
         tenant.share.ended(now - since, now);
         tenant.successes = if succeeded { tenant.successes.saturating_add(1) } else { 0 };
+        tenant.has_hung = !succeeded && now - since >= STUCK_AFTER;
         if succeeded {
             tenant.doubted_until = 0;
         }

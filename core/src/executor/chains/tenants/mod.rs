@@ -66,6 +66,9 @@ pub(super) struct Tenants {
     running: HashMap<TurnId, (u32, Nanos)>,
     /// Those of them that have not reached the handler.
     kept: HashSet<TurnId>,
+    /// Those that their tenant started after a hung turn, and their limit, which leaves workers for the other tenants.
+    likely_hung: HashSet<TurnId>,
+    likely_hung_max: usize,
     /// The recent duration of all turns, with which a new tenant begins.
     estimate: Nanos,
     /// The first key for which the function panicked, and the message.
@@ -96,6 +99,8 @@ struct Tenant {
     loaded: Vec<u32>,
     /// How many of its latest turns have succeeded in a row.
     successes: u8,
+    /// Its latest turn failed after a long time.
+    has_hung: bool,
     /// Turns of the redrive executor that wait for its limits.
     redrives: VecDeque<Turn>,
     /// By partition slot, ascending: none of its records at or above this offset is finished.
@@ -130,6 +135,8 @@ impl Tenants {
             timers: BTreeSet::new(),
             running: HashMap::new(),
             kept: HashSet::new(),
+            likely_hung: HashSet::new(),
+            likely_hung_max: usize::MAX,
             estimate: 0,
             panic: None,
             now: 0,
@@ -333,10 +340,13 @@ impl Tenants {
     /// In an outage, the queued tenants that have not failed are tried in a scattered order. Timeouts may have left
     /// one worker, and each hung tenant at the front of the queue would keep that for a whole timeout.
     fn sample_in_outage(&mut self) -> Option<u32> {
-        let outage = self.outage.as_mut()?;
+        let (admits_hung, outage) = (self.admits_hung(), self.outage.as_mut()?);
         let is_untried = |id: &usize| {
-            let Tenant { place, circuit, share, .. } = &self.all[*id];
-            place.is_some() && !circuit.is_open() && share.running() == 0
+            let Tenant { place, circuit, share, has_hung, .. } = &self.all[*id];
+            place.is_some()
+                && !circuit.is_open()
+                && share.running() == 0
+                && (admits_hung || !has_hung)
         };
         (0..SAMPLES_MAX).map(|_| outage.sample(self.all.len())).find(is_untried).map(|id| id as u32)
     }
@@ -346,13 +356,20 @@ impl Tenants {
         self.next().map_or(0, |_| self.records)
     }
 
-    /// The first queued tenant that may take a worker. Those that it passes have running turns, so they are few.
+    /// The first queued tenant that may take a worker. Those that it passes have running turns, or have hung.
     fn next(&self) -> Option<&(Usage, u64, u32)> {
         // While all workers are busy, the turns that could take the next one count as ready.
         let free = self.concurrency.saturating_sub(self.running.len()).max(1);
-        let is_probe_due = self.next_shared_probe().is_none();
+        let (is_probe_due, admits_hung) = (self.next_shared_probe().is_none(), self.admits_hung());
         let mut due = self.queue.iter().take_while(|it| it.0 != PROBING || is_probe_due);
-        due.find(|it| self.all[it.2 as usize].share.may_take(free, self.concurrency))
+        due.find(|it| {
+            let tenant = &self.all[it.2 as usize];
+            tenant.share.may_take(free, self.concurrency) && (admits_hung || !tenant.has_hung)
+        })
+    }
+
+    fn admits_hung(&self) -> bool {
+        self.likely_hung.len() < self.likely_hung_max
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
