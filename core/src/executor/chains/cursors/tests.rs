@@ -47,12 +47,14 @@ fn a_pass_serves_each_group_whose_cursor_it_crosses_until_that_is_full() {
 #[test]
 fn groups_that_are_far_apart_take_turns_to_be_read() {
     let mut cursors = at(&[10, 51]);
-    let starts = [(); 5].map(|()| {
-        let Need::Read(from, _) = cursors.next_read(MAX, 1, 0) else { return None };
+    let starts = std::iter::from_fn(|| {
+        let Need::Read(from, _) = cursors.next_read(MAX, 3, 0) else { return None };
         pass(&mut cursors, from.get()..from.get() + 2);
         Some(from.get())
     });
-    assert_eq!(starts, [Some(10), Some(51), Some(12), Some(53), None]);
+    // The 2nd, 4th and 6th reads are for the lowest cursor, and the others for the group served longest ago.
+    // Each group is full after four reads.
+    assert_eq!(starts.take(9).collect::<Vec<_>>(), [10, 12, 51, 14, 53, 16, 55, 57]);
 }
 
 #[test]
