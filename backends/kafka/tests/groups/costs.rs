@@ -145,6 +145,9 @@ fn the_probes_of_an_outage_fetch_at_most_a_batch_each() {
 fn parking_listing_and_a_new_subscription_read_the_park_topic_a_few_times() {
     for scale in SCALES {
         let mut rig = Rig::new(6, &[]);
+        // A fetch of 4 MiB ends with a part of a batch, which the next one repeats. With batches of up to 1 MB, that
+        // adds up to 31 % to each pass, depending on how the letters happened to be batched.
+        rig.parked = rig.parked.set("batch.size", 100_000);
         let members = [(); 3].map(|()| start(rig.parking()));
         members.iter().for_each(|it| it.wait_for_partitions(2));
         rig.meter.take("three starts");
