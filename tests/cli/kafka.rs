@@ -56,11 +56,15 @@ fn a_topic_is_filled_printed_consumed_and_redriven() {
     let of_a = [r#"{"k":"a","n":"1"}"#, r#"{"k":"a","n":"3"}"#];
     assert_eq!(folder.run(&format!("cat {log} --key a --json")).column("payload"), of_a);
 
-    let consume =
-        format!("consume {log} --subscription {} --until-end --park {park}", fastrand::u64(..));
+    let of = format!("--subscription {} --park {park}", fastrand::u64(..));
+    let consume = format!("consume {log} {of} --until-end");
     let first = folder.run(&format!("{consume} --exec grep -v 1 || exit 65"));
     assert_eq!(first.ok(), "{\"k\":\"b\",\"n\":\"2\"}\n");
     assert_eq!(folder.run(&format!("parked list --log {park} --json")).column("group"), ["a"]);
+    let explain = format!("explain {log} a {of}");
+    assert!(folder.ok(&explain).contains("then run: procession parked redrive"));
+    let advice = folder.ok(&format!("{explain} -X client.id=operator"));
+    assert!(advice.contains("then run, with the same options for Kafka: procession"), "{advice}");
     folder.run(&format!("parked redrive --log {park} a")).ok();
     assert_eq!(folder.run(&format!("{consume} --json")).column("payload"), of_a);
 

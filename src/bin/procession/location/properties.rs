@@ -42,6 +42,11 @@ impl ClientArgs {
     pub(crate) const fn has_properties(&self) -> bool {
         self.properties.is_some() || self.oauth_command.is_some() || !self.set.is_empty()
     }
+
+    /// Follows "run" before a suggested command. The options are not printed, because `-X` can contain a password.
+    pub(crate) const fn reminder(&self) -> &'static str {
+        if self.has_properties() { ", with the same options for Kafka" } else { "" }
+    }
 }
 
 /// Whether the text contains a secret property and its value.

@@ -362,7 +362,7 @@ async fn explain<'a>(
             _ => "Check that a member is running. The application's log or `procession admin explain` shows retries and pauses.",
         }.to_owned());
     }
-    advice.extend(own.iter().map(|entry| redrive_advice(entry, subject.names_source)));
+    advice.extend(own.iter().map(|entry| redrive_advice(entry, subject)));
     if let Some(opaque) = opaque {
         advice.push(opaque.advice().into());
     } else if state == State::Unknown && !found.is_complete {
@@ -406,18 +406,19 @@ fn lacks_park_log(progress: &Progress, entries: &[&Entry<'_>]) -> bool {
     progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead)
 }
 
-fn redrive_advice((location, group): &Entry<'_>, names_source: bool) -> String {
+fn redrive_advice((location, group): &Entry<'_>, subject: &Subject<'_>) -> String {
     if group.ordered {
         return "A redrive has been requested. It proceeds while a member is running.".to_owned();
     }
     let kind = if group.kind == LetterKind::Parked { "parked" } else { "dead" };
     let (log, key) = (shell_word(&location.to_string()), names::of_group(group.group.as_ref()));
     let format = names::key_format_option();
-    let source = group.source_name.as_deref().filter(|_| names_source);
+    let source = group.source_name.as_deref().filter(|_| subject.names_source);
     let source = source.map(|it| format!("--source={} ", shell_word(it))).unwrap_or_default();
     let separator = if key.starts_with('-') { "-- " } else { "" };
+    let login = subject.args.log.client.reminder();
     format!(
-        "Fix the cause, then run: procession {kind} redrive --log {log} {source}{format}{separator}{}",
+        "Fix the cause, then run{login}: procession {kind} redrive --log {log} {source}{format}{separator}{}",
         shell_word(&key)
     )
 }

@@ -22,8 +22,7 @@ unwrap_events = true
 
 pub(super) fn text(args: &Args, logs: &[Entry]) -> String {
     let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(&args.subscription));
-    let login =
-        if args.log.client.has_properties() { ", with the same options for Kafka" } else { "" };
+    let login = args.log.client.reminder();
     let logs: String = logs.iter().map(setting).collect();
     format!(
         "# Save this as procession.toml, and run{login}:\n\
