@@ -1,10 +1,11 @@
 //! Several producers send transfers. Each account applies them once, by remembering their sequences.
 //!
 //! ```sh
-//! cargo run --release --example ledger -- my-bank            # no runtime; Ctrl-C shuts down cleanly
-//! cargo run --release --example ledger -- my-bank --tokio    # the same on tokio's threads
+//! cargo run --release --example ledger -- my-bank
+//! cargo run --release --example ledger -- my-bank --tokio
 //! ```
 //!
+//! The first command uses no runtime, and the second tokio's threads. Ctrl-C shuts down cleanly.
 //! You can kill it at any time; the next run resumes. `my-bank/accounts` has one file per account,
 //! with one line per transfer: its sequence, its amount, the new balance and its time.
 

@@ -1,8 +1,8 @@
 //! A service for several customers, with nothing but PostgreSQL: tenants, a timer, the admin page and a clean shutdown.
+//! Its arguments are its admin address, and those of the other replicas. Start as many as you like.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://localhost/shop PROCESSION_ADMIN_TOKEN=$(openssl rand -hex 32)
-//! # Its admin address, and those of the other replicas. Start as many as you like.
 //! cargo run --features admin,postgres --example reminders -- 127.0.0.1:9464 127.0.0.1:9465
 //! psql "$DATABASE_URL" -c "SELECT procession_send('invoices', 'acme/invoice-7', 'issued')"
 //! procession admin --url 127.0.0.1:9464 pause --tenant acme

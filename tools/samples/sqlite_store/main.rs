@@ -2,9 +2,11 @@
 //! transaction, so each transfer is applied exactly once, even if the process is killed.
 //!
 //! ```sh
-//! cargo run --release --example sqlite_store -- --dir my-bank --kill-after 50     # repeat at will
-//! cargo run --release --example sqlite_store -- --dir my-bank                     # resume and verify
+//! cargo run --release --example sqlite_store -- --dir my-bank --kill-after 50
+//! cargo run --release --example sqlite_store -- --dir my-bank
 //! ```
+//!
+//! Repeat the first command at will. The second resumes and verifies.
 //!
 //! Copy `store/` into your application. It has an `OffsetStore` and a `Fence` for `rusqlite`, and
 //! `Marks`, which records finished offsets in the handler's transaction.
