@@ -23,7 +23,9 @@ impl Output {
         let file =
             OpenOptions::new().read(true).append(true).create(true).open(path).map_err(context)?;
         let whole = length_of_whole_lines(&file).map_err(context)?;
-        file.set_len(whole).map_err(context)?;
+        // Windows cannot truncate a file through a handle for appending.
+        let writable = OpenOptions::new().write(true).open(path).map_err(context)?;
+        writable.set_len(whole).map_err(context)?;
         Ok(Self { path: path.to_owned(), file })
     }
 

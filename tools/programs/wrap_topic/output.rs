@@ -1,7 +1,7 @@
 //! The output file: one line per effect, whole or not at all.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use crate::BoxError;
@@ -24,8 +24,10 @@ impl Output {
         let failed = |error: &dyn std::fmt::Display| {
             format!("cannot open the output {}: {error}", path.display())
         };
-        let options = OpenOptions::new().read(true).append(true).create(true).open(path);
-        let file = options.map_err(|error| failed(&error))?;
+        // Not for appending, because Windows cannot truncate a file through such a handle.
+        let file =
+            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        let file = file.map_err(|error| failed(&error))?;
         // Two processes would cut each other's lines. The lock ends with the process.
         file.try_lock()
             .map_err(|error| failed(&format!("{error}; each process needs its own --out")))?;
@@ -36,6 +38,7 @@ impl Output {
     pub(crate) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         if self.torn {
             self.file.set_len(self.whole)?;
+            self.file.seek(SeekFrom::Start(self.whole))?;
         }
         self.torn = true;
         self.file.write_all(line)?;

@@ -35,6 +35,8 @@ struct Files {
 
 struct Lines {
     file: File,
+    /// The same file. Windows cannot truncate it through a handle for appending.
+    truncatable: File,
     /// Where each line begins, with its log time; offsets are line numbers.
     starts: Vec<(u64, Timestamp)>,
     end: u64,
@@ -93,9 +95,9 @@ impl Lines {
             end += text.len() as u64;
             text.clear();
         }
-        // Windows cannot truncate a file that is open for appending.
-        OpenOptions::new().write(true).open(path)?.set_len(end)?;
-        Ok(Self { file, starts, end })
+        let truncatable = OpenOptions::new().write(true).open(path)?;
+        truncatable.set_len(end)?;
+        Ok(Self { file, truncatable, starts, end })
     }
 
     fn read(&self, offset: usize) -> Result<Stored, Error> {
@@ -149,7 +151,7 @@ impl Log for LinesLog {
             };
             if let Err(error) = lines.file.write_all(line.as_bytes()) {
                 // Truncate the partial line, so that the next one starts at the same position.
-                files.poisoned = lines.file.set_len(lines.end).is_err();
+                files.poisoned = lines.truncatable.set_len(lines.end).is_err();
                 outcomes.push(Outcome::Refused(record, failed(ErrorKind::Full, error)));
                 continue;
             }
