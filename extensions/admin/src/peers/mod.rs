@@ -1,6 +1,6 @@
 //! One view of all replicas: forwards requests to the configured peers, and merges their answers.
 //!
-//! `docs/decisions/0037-peers.md` gives the reasons.
+//! `docs/design/operations.md` gives the reasons.
 
 mod actions;
 mod addresses;

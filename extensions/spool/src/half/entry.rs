@@ -1,4 +1,4 @@
-//! The stored format of the journal. `docs/decisions/0021-spool.md` specifies it, and `tests/fixtures` has a sample.
+//! The stored format of the journal. `docs/design/outputs.md` specifies it, and `tests/fixtures` has a sample.
 
 use bytes::{Buf, BufMut, Bytes};
 use procession_core::{Error, ErrorKind, Headers, Record, Timestamp};
