@@ -6,8 +6,8 @@ use crate::executor::{CircuitRules, Timeline};
 
 /// Stops a consumer from spending attempts while a dependency of its handler is down.
 ///
-/// It judges the dependency by the first attempts of records. The manual's page "Handling failures" (`docs/failure.md`)
-/// has the table of its states:
+/// It judges the dependency by the first attempts of records. The manual's page "Outages and overload"
+/// (`docs/outages.md`) has the table of its states:
 ///
 /// - While the dependency is *up*, a failing record gets its retries, and then reaches the [`Policy`](crate::Policy).
 /// - While it is *degraded*, because many records fail, their last attempts are repeated for up to 15 minutes.
