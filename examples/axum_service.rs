@@ -58,7 +58,7 @@ async fn accept(
 }
 
 async fn bill(turn: Turn) -> Result<(), BoxError> {
-    let order = turn.group().ok_or("the record has no key")?;
+    let order = turn.key().ok_or("the record has no key")?;
     tokio::task::yield_now().await; // stands for your I/O
     println!("{order}: {}", String::from_utf8_lossy(turn.payload()));
     Ok(())

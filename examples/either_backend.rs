@@ -58,7 +58,7 @@ async fn run(url: &str) -> Result<usize, BoxError> {
         .run(move |turn| {
             let seen = Arc::clone(&seen);
             async move {
-                let order = turn.group().cloned().ok_or("the event has no order key")?;
+                let order = turn.key().cloned().ok_or("the event has no order key")?;
                 let status = String::from_utf8_lossy(turn.payload()).into_owned();
                 seen.lock()
                     .map_err(|_| "a handler panicked")?

@@ -77,7 +77,7 @@ async fn branch(producer: &Producer, name: &str) -> Result<usize, BoxError> {
 /// Applies an account's next transfer. A crash can redeliver it, so the account's file stores the
 /// transfer's sequence on the same line as its effect.
 fn apply(books: &Path, turn: &Turn) -> Result<(), Failure> {
-    let account = turn.group().ok_or_else(|| Failure::corrupt("a transfer without an account"))?;
+    let account = turn.key().ok_or_else(|| Failure::corrupt("a transfer without an account"))?;
     let sequence = turn.sequence().ok_or_else(|| Failure::corrupt("no sequence"))?.get();
     let amount: i64 = String::from_utf8_lossy(turn.payload()).parse().map_err(Failure::corrupt)?;
     if fastrand::u32(..50) == 0 {

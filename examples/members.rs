@@ -84,7 +84,7 @@ async fn member(log: &AnyLog, db: &Database, n: usize, is_last: bool) -> Result<
 
 async fn book(cache: &Cache, database: &Database, turn: Turn) -> Result<(), BoxError> {
     tokio::time::sleep(Duration::from_millis(2)).await;
-    let account = turn.group().ok_or("the booking has no account key")?;
+    let account = turn.key().ok_or("the booking has no account key")?;
     let amount: i64 = std::str::from_utf8(turn.payload())?.parse()?;
     let mut cache = cache.lock().map_err(|_| "a handler panicked")?;
     let mut database = database.lock().map_err(|_| "a handler panicked")?;

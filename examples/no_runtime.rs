@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             let (left, stop) = (Arc::clone(&left), stop.clone());
             async move {
                 let state = turn.record().record.payload().cloned().unwrap_or_default();
-                let order = turn.group().cloned().unwrap_or_default();
+                let order = turn.key().cloned().unwrap_or_default();
                 // The sequence is the record's number in its group: here, which state it is.
                 let step = turn.record().sequence.map_or(0, procession::Sequence::get);
                 if state != STATES[step as usize] {

@@ -33,7 +33,7 @@ async fn main() -> Result<(), BoxError> {
 }
 
 async fn bill(turn: Turn, is_fixed: bool) -> Result<(), Failure> {
-    let order = turn.group().ok_or_else(|| Failure::corrupt("the record has no key"))?;
+    let order = turn.key().ok_or_else(|| Failure::corrupt("the record has no key"))?;
     tokio::task::yield_now().await; // stands for your I/O
     if *order == "order-2" && turn.payload() == b"paid" && !is_fixed {
         return Err(Failure::permanent("unknown currency"));

@@ -36,7 +36,7 @@ async fn main() -> Result<(), BoxError> {
             let append = "INSERT INTO histories AS h VALUES ($1, $2)
                 ON CONFLICT (id) DO UPDATE SET steps = h.steps || ', ' || $2";
             let (id, step) =
-                (turn.group().map(AsRef::<[u8]>::as_ref), std::str::from_utf8(turn.payload())?);
+                (turn.key().map(AsRef::<[u8]>::as_ref), std::str::from_utf8(turn.payload())?);
             sqlx::query(append).bind(id).bind(step).execute(&mut **tx).await?;
             Ok(())
         })

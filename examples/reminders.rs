@@ -68,7 +68,7 @@ async fn apply(
     turn: Turn,
     timers: Timers,
 ) -> Result<(), BoxError> {
-    let invoice = turn.group().ok_or("the record has no key")?.clone();
+    let invoice = turn.key().ok_or("the record has no key")?.clone();
     match turn.payload() {
         b"issued" => {
             timers.set(tx, "unpaid", REMIND_AFTER, Record::new(invoice, "overdue")).await?;

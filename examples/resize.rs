@@ -23,7 +23,7 @@ async fn main() -> Result<(), BoxError> {
     let consumer = log.subscribe("billing").until_end().run_local(|turn| {
         let event =
             (String::from_utf8_lossy(turn.payload()).into_owned(), turn.partition().number());
-        seen.borrow_mut().entry(turn.group().cloned()).or_default().push(event);
+        seen.borrow_mut().entry(turn.key().cloned()).or_default().push(event);
         ready(Ok::<_, BoxError>(()))
     });
     consumer.await?;

@@ -39,7 +39,7 @@ async fn main() -> Result<(), BoxError> {
 
 async fn store(turn: Turn) -> Result<(), BoxError> {
     tokio::time::sleep(Duration::from_millis(5)).await;
-    let is_flaky = turn.group().is_some_and(|device| device.as_str() == Some("device-7"));
+    let is_flaky = turn.key().is_some_and(|device| device.as_str() == Some("device-7"));
     if is_flaky && turn.payload() == b"20" && turn.attempt() < 3 {
         return Err("device-7 is not responding".into());
     }

@@ -43,7 +43,7 @@ async fn apply(
     timers: Timers,
     timeout: Duration,
 ) -> Result<(), BoxError> {
-    let order = turn.group().ok_or("the event has no key")?.to_string();
+    let order = turn.key().ok_or("the event has no key")?.to_string();
     let time = turn.record().record.timestamp().ok_or("the event has no time")?.as_millis();
     match turn.payload() {
         b"placed" => {

@@ -52,7 +52,7 @@ async fn deliver(
     endpoints: Arc<Mutex<Endpoints>>,
     started: Instant,
 ) -> Result<(), BoxError> {
-    let key = turn.group().and_then(|key| key.as_str()).ok_or("the record has no key")?;
+    let key = turn.key().and_then(|key| key.as_str()).ok_or("the record has no key")?;
     let event = str::from_utf8(turn.payload())?.parse()?;
     tokio::time::sleep(Duration::from_millis(10)).await; // stands for the request
     let status = endpoints.lock().map_err(|_| "poisoned")?.post(key, event, started.elapsed());

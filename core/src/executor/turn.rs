@@ -3,14 +3,15 @@
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::failure::Failure;
 use crate::ids::FencingToken;
 use crate::output::{Emitter, Output, not_declared};
 use crate::types::{
-    Claim, Epoch, GroupKey, Headers, KnownName, LogUuid, Offset, OneOrMany, OneOrManyIntoIter,
-    PartitionId, Record, RecordId, Sequence, Stored,
+    Claim, Epoch, GroupKey, Headers, KnownName, LogId, LogUuid, Offset, OneOrMany,
+    OneOrManyIntoIter, Partition, PartitionId, Record, RecordId, RoutingEpoch, Sequence, Stored,
+    Timestamp,
 };
 use crate::{Error, ErrorKind};
 
@@ -57,12 +58,12 @@ pub struct TurnId {
 
 /// One handler invocation: the next record of a group, or its next few records.
 ///
-/// A *group* is the records of one key, so the key is [`turn.group()`](Self::group). The value is
-/// [`turn.payload()`](Self::payload):
+/// A *group* is the records of one key, not a Kafka consumer group. The key is [`turn.key()`](Self::key), and the
+/// value is [`turn.payload()`](Self::payload):
 ///
 /// ```
 /// # fn f(turn: procession_core::Turn) {
-/// if let Some(key) = turn.group() {
+/// if let Some(key) = turn.key() {
 ///     println!("{key}: {} bytes at offset {}", turn.payload().len(), turn.offset());
 /// }
 /// # }
@@ -71,6 +72,8 @@ pub struct TurnId {
 /// A turn has one record unless [batching](crate::ChainsOptions::batch) is enabled. Accessors such
 /// as [`record`](Self::record) and [`payload`](Self::payload) refer to the first record, the
 /// *head*; a batch handler uses [`records`](Self::records).
+///
+/// To call a handler in a unit test, make a turn with [`Turn::from(record)`](Self::from).
 #[derive(Clone, Debug)]
 pub struct Turn {
     id: TurnId,
@@ -93,7 +96,8 @@ impl TurnId {
 }
 
 impl Turn {
-    /// Creates a turn, for executors and tests. `records` must not be empty.
+    /// Creates a turn, for executors and for tests that need more than [`Turn::from(record)`](Self::from). `records`
+    /// must not be empty.
     #[must_use]
     pub const fn new(
         id: TurnId,
@@ -224,13 +228,38 @@ impl Turn {
         self.lease.map(|serial| FencingToken { epoch: self.epoch(), serial })
     }
 
-    /// The group of the head record; `None` for a record without a key. It is the record's key, or the one that
-    /// the [key extractor](crate::ConsumerBuilder::ordering_key) returned.
+    /// The head record's key; `None` for a record without one. It can be printed, and compared with a string.
+    /// [`as_ref`](GroupKey::as_ref) gives the bytes, as rdkafka's `key` does.
+    ///
+    /// **With an [`ordering_key`](crate::ConsumerBuilder::ordering_key), it is the extracted key.** So it is always
+    /// the key that [`Stored::key`], [`Handle`](crate::Handle), warnings and the CLI use. The producer's key is in the
+    /// [original](Stored::original) record:
+    ///
+    /// ```
+    /// # let turn = procession_core::Turn::from(procession_core::Record::new("order-7", "paid"));
+    /// let bytes: Option<&[u8]> = turn.key().map(AsRef::as_ref);
+    /// let sent_with = turn.record().original().key().cloned();
+    /// # assert_eq!((bytes, sent_with.as_ref()), (Some(&b"order-7"[..]), turn.key()));
+    /// ```
     #[must_use]
     #[inline]
-    #[doc(alias = "key")]
-    pub fn group(&self) -> Option<&GroupKey> {
+    pub fn key(&self) -> Option<&GroupKey> {
         self.record().key()
+    }
+
+    /// The same as [`key`](Self::key), which names the group.
+    #[must_use]
+    #[inline]
+    pub fn group(&self) -> Option<&GroupKey> {
+        self.key()
+    }
+
+    /// The head record's timestamp, which its producer set. As in rdkafka, it is the broker's time if a Kafka topic
+    /// uses `LogAppendTime`. See also [`Stored::log_time`].
+    #[must_use]
+    pub fn timestamp(&self) -> Timestamp {
+        let stored = self.record();
+        stored.record.timestamp().unwrap_or(stored.log_time)
     }
 
     /// The attempt number, starting at 1. Cancelled and released turns are not counted.
@@ -369,6 +398,35 @@ impl Turn {
     pub(crate) fn singly(self) -> Singly {
         let Self { id, claim, attempt, log, lease, emitter, records, .. } = self;
         Singly { id, claim, attempt, log, lease, emitter, records: records.into_iter() }
+    }
+}
+
+impl From<Record> for Turn {
+    /// The first attempt at `record`, in partition 0, for a handler's unit test.
+    ///
+    /// Each such turn has a higher offset than the last, and so its own [`record_id`](Turn::record_id). Clone a turn to
+    /// test a repeat. A record without a timestamp gets the Unix epoch. [`emit`](Turn::emit) fails, because it needs a
+    /// consumer.
+    ///
+    /// ```
+    /// # use procession_core::{Record, Turn};
+    /// let turn = Turn::from(Record::new("order-7", "paid"));
+    /// assert_eq!(turn.key().unwrap(), "order-7");
+    /// assert_eq!(turn.payload(), b"paid");
+    /// ```
+    fn from(record: Record) -> Self {
+        static NEXT_OFFSET: AtomicU64 = AtomicU64::new(0);
+        let log_time = record.timestamp().unwrap_or_default();
+        let stored = Stored {
+            offset: Offset::new(NEXT_OFFSET.fetch_add(1, Relaxed)),
+            sequence: None,
+            log_time,
+            routing: RoutingEpoch::FIRST,
+            record: record.with_timestamp(log_time),
+        };
+        let partition = PartitionId::new(LogId::new(0), Partition::new(0));
+        let claim = Claim { partition, epoch: Epoch::FIRST };
+        Self::new(TurnId { index: 0, generation: 0 }, claim, NonZeroU32::MIN, stored.into())
     }
 }
 

@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ConsumerBuilder::new("dashboard", log.clone(), MemoryStore::new())
             .until_end()
             .run(|turn| async move {
-                println!("{:?} is {:?}", turn.group(), turn.record().record.payload());
+                println!("{:?} is {:?}", turn.key(), turn.record().record.payload());
                 Ok::<_, std::io::Error>(())
             })
             .await?;

@@ -100,5 +100,5 @@ pub(crate) fn apply(
 }
 
 fn parse(turn: &Turn) -> Option<(&str, State)> {
-    Some((turn.group()?.as_str()?, State::read(turn.payload())?))
+    Some((turn.key()?.as_str()?, State::read(turn.payload())?))
 }

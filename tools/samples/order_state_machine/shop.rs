@@ -133,7 +133,7 @@ struct Seen {
 
 impl Handler {
     async fn handle(&self, turn: Turn) -> Result<(), Failure> {
-        let operation = format!("handle an event of {:?}", turn.group());
+        let operation = format!("handle an event of {:?}", turn.key());
         let marks = self.marks.clone();
         let job = move |connection: &mut _| orders::apply(connection, &marks, &turn);
         let result = self.db.call(operation, job).await;

@@ -154,7 +154,7 @@ struct Handler {
 
 impl Handler {
     async fn apply(&self, turn: Turn) -> Result<(), Failure> {
-        let operation = format!("apply transfers of {:?}", turn.group());
+        let operation = format!("apply transfers of {:?}", turn.key());
         let marks = self.marks.clone();
         let job = move |connection: &mut _| bank::apply(connection, &marks, &turn);
         let applied =

@@ -41,7 +41,7 @@ use crate::work::{HandlerContext, Work};
 ///         context.step().await; // a crash may come here
 ///         let (balances, seen) = &mut *bank.lock().unwrap();
 ///         if seen.insert((turn.partition().partition.get(), turn.offset().get())) {
-///             *balances.entry(turn.group().unwrap().to_string()).or_default() += 1;
+///             *balances.entry(turn.key().unwrap().to_string()).or_default() += 1;
 ///         }
 ///         Ok::<_, std::io::Error>(())
 ///     })

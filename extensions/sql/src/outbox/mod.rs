@@ -95,7 +95,7 @@ use statement::Table;
 /// }));
 /// let relay = Outbox::new("jobs").relay(pool, jobs.clone()).run();
 /// let work = jobs.subscribe("work").concurrency(500).build()?.run(|turn| async move {
-///     call_service(turn.group(), turn.payload(), turn.headers().get(OUTBOX_SEQUENCE_HEADER)).await
+///     call_service(turn.key(), turn.payload(), turn.headers().get(OUTBOX_SEQUENCE_HEADER)).await
 /// });
 /// futures::try_join!(accept, relay, work)?;
 /// # Ok(()) }

@@ -38,7 +38,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// let consumer = inbox.run(log.subscribe("billing"), move |tx, turn| {
 ///     let timers = timers.clone();
 ///     Box::pin(async move {
-///         let order = turn.group().ok_or("no key")?.clone();
+///         let order = turn.key().ok_or("no key")?.clone();
 ///         match turn.payload() {
 ///             b"placed" => _ = timers.set(tx, "unpaid", Duration::from_secs(1800), Record::new(order, "expired")).await?,
 ///             b"paid" => _ = timers.cancel(tx, "unpaid", order).await?,
