@@ -10,12 +10,13 @@ use std::collections::HashMap;
 use futures::FutureExt;
 use futures::future::try_join_all;
 
-use super::wait::retry;
+use super::wait::{RETRY_AFTER, retry, sleep};
 use crate::Error;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::log::{LogInfo, Position};
 use crate::resize::Growth;
+use crate::signal::Seen;
 use crate::store::Key;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, lock};
@@ -108,6 +109,26 @@ impl KnownPartitions {
             }
         };
         engine.warn(&Warning::PartitionsChanged { log: info.name.clone(), from, to, ordered });
+    }
+}
+
+/// Warns of a record key in two partitions, unless a growth that this member had not noticed has moved it.
+pub(super) async fn report_split(engine: &Engine) {
+    let mut seen = Seen::default();
+    loop {
+        let split = lock(&engine.record_key_splits).take();
+        let Some(split) = split else {
+            engine.split_found.changed(&mut seen).await;
+            continue;
+        };
+        let log = engine.log(split.partition);
+        if log.ends(Position::Earliest).await.is_ok_and(|it| it.len() == split.partitions as usize)
+        {
+            lock(&engine.record_key_splits).finish();
+            let (partition, other) = (split.partition, split.other);
+            return engine.warn(&Warning::GroupSplit { partition, other, group: split.key });
+        }
+        sleep(engine, RETRY_AFTER).await;
     }
 }
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::Engine;
 use crate::consumer::config::Options;
-use crate::executor::TurnId;
+use crate::executor::{Order, TurnId};
 use crate::log::{Chunk, Log};
 use crate::membership::{Drain, DrainSource, Drained};
 use crate::resize::Growth;
 use crate::runtime::later;
 use crate::sync::lock;
-use crate::types::{AbsentKey, Claim, Offset, PartitionId, Stored};
+use crate::types::{AbsentKey, Claim, LETTER_HEADER, Offset, PartitionId, Stored};
 use crate::{Error, ErrorKind, Remedy};
 
 impl Engine {
@@ -59,6 +59,7 @@ impl Engine {
         let warnings = lock(&self.key_sampler).sample(&chunk);
         warnings.iter().flatten().for_each(|warning| self.warn(warning));
         self.sample_splits(claim.partition, &chunk);
+        self.sample_record_keys(claim.partition, &chunk);
         let now = self.runtime.now();
         lock(&self.rates).sample(claim.partition, &chunk, now);
         self.update(|state, effects| {
@@ -116,8 +117,8 @@ impl Engine {
                 error.in_group(key.detached()).with_hint(hint).with_remedy(Remedy::OrderingKey)
             }
             None => error.with_hint(
-                "the record has no key; nothing was skipped; order by partition, or set `absent_key` to run such \
-                 records out of order",
+                "the record has no key; nothing was skipped; set `absent_key` to \"serial\" (in Rust, \
+                 `AbsentKey::Serial`), which runs such records in order within their partition",
             ),
         }
     }
@@ -135,6 +136,35 @@ impl Engine {
         let warning = lock(&self.split_sampler).sample(partition, records);
         if let Some(warning) = warning {
             self.warn(&warning);
+        }
+    }
+
+    /// Looks for a record key in two partitions. A log with coordinated growth has one router for all producers.
+    fn sample_record_keys(&self, partition: PartitionId, chunk: &Chunk) {
+        let options = self.options();
+        if options.extractor.is_some()
+            || options.allows_split_groups
+            || options.order != Order::PerGroup
+        {
+            return;
+        }
+        let log = self.log(partition);
+        // The partition of a dead letter depends on that of its source.
+        let is_letter = |stored: &Stored| stored.headers().get(LETTER_HEADER).is_some();
+        if log.growth() == Growth::Coordinated
+            || has_grown(&*log, options)
+            || chunk.records.first().is_some_and(is_letter)
+        {
+            return;
+        }
+        let info = log.info();
+        if lock(&self.record_key_splits).sample(
+            partition,
+            info.uuid,
+            info.partitions,
+            &chunk.records,
+        ) {
+            self.split_found.notify();
         }
     }
 

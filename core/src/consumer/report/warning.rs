@@ -772,17 +772,17 @@ pub enum Warning {
         /// The setting, and its effect.
         cause: String,
     },
-    /// An [ordering key](crate::ConsumerBuilder::ordering_key) has records in two of this member's partitions, so they
-    /// can run in any order. Reported once.
+    /// A key has records in two of this member's partitions, so they can run in any order. It is an
+    /// [ordering key](crate::ConsumerBuilder::ordering_key), or a record key in a sample of a Kafka topic. Reported once.
     ///
-    /// Remedy: Make the producers use one record key for each ordering key.
+    /// Remedy: Make all producers use the same partitioner, and one record key for each ordering key.
     #[non_exhaustive]
     GroupSplit {
         /// The partition that was just read.
         partition: PartitionId,
         /// The other partition of the same log.
         other: Partition,
-        /// The ordering key.
+        /// The key.
         group: GroupKey,
     },
 }

@@ -30,8 +30,9 @@ impl fmt::Display for Warning {
             ),
             Self::GroupSplit { partition, other, group } => write!(
                 f,
-                "partition {partition}: the ordering key \"{}\" also has records in partition {other}, and there \
-                 is no order across partitions; make the producers use one record key for each ordering key",
+                "partition {partition}: the key \"{}\" also has records in partition {other}, and there is no order \
+                 across partitions; make all producers use the same partitioner, and one record key for each \
+                 ordering key",
                  wording::key(group)
             ),
             Self::LogRemoved { log } => write!(

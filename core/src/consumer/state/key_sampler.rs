@@ -96,8 +96,8 @@ impl KeySampler {
     }
 }
 
-/// FNV-1a with a final mix. It is only used for counting, so collisions can at most hide a warning.
-fn hash(bytes: &[u8]) -> u64 {
+/// FNV-1a with a final mix. It is only used for warnings, so collisions do no harm.
+pub(super) fn hash(bytes: &[u8]) -> u64 {
     let mut hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
