@@ -12,6 +12,7 @@ use regex_lite::Regex;
 
 use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
+use super::partitioner::PartitionerCheck;
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
@@ -33,7 +34,7 @@ impl KafkaOptions {
     /// instead.
     ///
     /// # Errors
-    /// - [`Config`](ErrorKind::Config): a property is unknown, reserved or conflicting, the topic
+    /// - [`Config`](ErrorKind::Config): properties are unknown, reserved or conflicting, the topic
     ///   name is invalid, or its partition count does not fit [`growth_barrier`](Self::growth_barrier).
     /// - [`Unavailable`](ErrorKind::Unavailable): no broker responded within
     ///   [`connect_within`](Self::connect_within).
@@ -159,6 +160,8 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
             );
             Some(DEFAULT_BATCH_BYTES)
         }
+        // The documented ACLs do not require that permission.
+        Err(Code::TopicAuthorizationFailed) => None,
         Err(code) => {
             tracing::info!(
                 target: "procession::kafka",
@@ -202,6 +205,7 @@ pub(super) fn assemble(
         absorbs: false,
         record_bytes_max: limits.record_bytes_max(),
     };
+    let partitioner_check = PartitionerCheck::new(&options, partitions);
     let state = Arc::new_cyclic(|state: &Weak<TopicState>| {
         let (state, config) = (Weak::clone(state), limits.config(&options.settings));
         let refresh = Box::new(move || TopicState::refresh_in_background(&state));
@@ -234,8 +238,15 @@ pub(super) fn assemble(
         }
     });
     let sender = Sender::new(Arc::clone(&state.producer));
-    let source_check = SourceCheck::default();
-    KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup, source_check }))
+    KafkaLog(Arc::new(Shared {
+        state,
+        cluster,
+        sender,
+        cleanup,
+        source_check: SourceCheck::default(),
+        partitioner_check,
+        clients: Arc::clone(clients),
+    }))
 }
 
 /// How often a log that sends checks for added partitions. A negative value disables that.

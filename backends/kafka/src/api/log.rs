@@ -10,12 +10,13 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::partitioner::PartitionerCheck;
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
 use super::{growth, origins};
 use crate::append::Sender;
-use crate::cluster::{MetadataClient, name_hash, without_id};
+use crate::cluster::{Clients, MetadataClient, name_hash, without_id};
 use crate::config::KafkaOptions;
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
@@ -26,6 +27,8 @@ use crate::config::KafkaOptions;
 /// # Ordering
 /// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
 /// added, it completes its sends in flight before it sends a key to a new partition.
+///
+/// All producers of a topic must use the same partitioner; see [`KafkaOptions::router`].
 ///
 /// [`resize`](Log::resize) only adds partitions. Unless [`KafkaOptions::growth_barrier`] is set, stop the producers
 /// first: it refuses while a subscription is not [drained](Self::check_drained).
@@ -77,8 +80,8 @@ use crate::config::KafkaOptions;
 ///
 /// # As a dead-letter or park log
 /// A consumer warns at its start about finite retention, and refuses a compacted topic. The topic's
-/// properties are read once, when connecting. Without DescribeConfigs, a warning says that they
-/// could not be checked; a compacted topic then fails at the first write, with an error that names
+/// properties are read once, when connecting. Without DescribeConfigs, one warning for all topics says that
+/// they could not be checked; a compacted topic then fails at the first write, with an error that names
 /// compaction.
 ///
 /// A source record may fit its topic only because its producer compressed it. From the first dead
@@ -110,6 +113,8 @@ pub(super) struct Shared {
     /// As of connecting, or why the topic's properties could not be read.
     pub(super) cleanup: Result<CleanupPolicy, Code>,
     pub(super) source_check: SourceCheck,
+    pub(super) partitioner_check: PartitionerCheck,
+    pub(super) clients: Arc<Clients>,
 }
 
 impl KafkaLog {
@@ -165,12 +170,14 @@ impl Log for KafkaLog {
 
     fn cleanup_policy(&self) -> CleanupPolicy {
         let mut policy = self.0.cleanup.unwrap_or_else(|code| {
-            tracing::warn!(
-                target: "procession::kafka",
-                "cannot check retention and compaction of topic \"{}\": {code}; this requires \
-                 the DescribeConfigs permission",
-                self.topic()
-            );
+            if self.0.clients.is_first_unchecked_topic() {
+                tracing::warn!(
+                    target: "procession::kafka",
+                    "cannot check retention and compaction of topic \"{}\": {code}; grant DescribeConfigs on \
+                     all topics that this client uses, or check them yourself; this is reported for only one",
+                    self.topic()
+                );
+            }
             CleanupPolicy::default()
         });
         policy.is_unknown = self.0.cleanup.is_err();
@@ -192,7 +199,9 @@ impl Log for KafkaLog {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.0.sender.append(&self.info(), batch)
+        let info = self.info();
+        self.0.partitioner_check.start_for(self, &info, &batch);
+        self.0.sender.append(&info, batch)
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

@@ -10,6 +10,7 @@ mod member;
 mod members;
 mod offset_client;
 mod origins;
+mod partitioner;
 mod pattern;
 mod seat;
 mod setup;
@@ -22,4 +23,5 @@ mod transactions;
 mod uncommitted;
 
 pub use log::KafkaLog;
+pub use partitioner::PartitionerMismatch;
 pub use store::KafkaStore;

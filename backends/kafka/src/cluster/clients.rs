@@ -1,7 +1,8 @@
 //! The clients that all logs with the same brokers, properties and token provider share.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use rdkafka::error::KafkaResult;
 
@@ -29,6 +30,8 @@ pub(crate) struct Clients {
     /// Oldest first.
     occasional_readers: Mutex<VecDeque<CloseReader>>,
     is_producer_valid: Mutex<bool>,
+    background_read: Mutex<()>,
+    has_unchecked_topic: AtomicBool,
 }
 
 /// Which records a read or an offset query sees.
@@ -61,9 +64,16 @@ impl Clients {
             // Dropped outside the lock: closing a client waits for its threads.
             drop(idle.upgrade().map(|queries| std::mem::take(&mut *lock(&queries))));
         };
-        let (metadata, occasional_readers, is_producer_valid) = Default::default();
-        let pool = Pool::new(close);
-        Self { settings, metadata, queries, pool, occasional_readers, is_producer_valid }
+        Self {
+            settings,
+            metadata: Mutex::default(),
+            queries,
+            pool: Pool::new(close),
+            occasional_readers: Mutex::default(),
+            is_producer_valid: Mutex::default(),
+            background_read: Mutex::default(),
+            has_unchecked_topic: AtomicBool::default(),
+        }
     }
 
     pub(crate) const fn pool(&self) -> &Pool {
@@ -116,6 +126,16 @@ impl Clients {
         if let Some(close) = oldest.flatten() {
             close();
         }
+    }
+
+    /// Blocks until no other background read runs, so that many topics do not open a client each at once.
+    pub(crate) fn await_background_read(&self) -> MutexGuard<'_, ()> {
+        lock(&self.background_read)
+    }
+
+    /// Returns true once. Credentials that may not read one topic's properties usually may read none.
+    pub(crate) fn is_first_unchecked_topic(&self) -> bool {
+        !self.has_unchecked_topic.swap(true, Ordering::Relaxed)
     }
 
     /// Runs a check of the producer's properties, unless it has passed before.

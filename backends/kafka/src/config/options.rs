@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use procession_core::{BoxError, Error, ErrorKind, Router};
 
+use super::client::canonical;
 use super::oauth::{OAuthToken, Tokens};
 use super::protocol::Protocol;
 use super::reserved;
-use super::settings::Settings;
+use super::settings::{Settings, refuse_all};
 use crate::router::{Murmur2, splits_partitions};
-use crate::support::errors::error;
 
 /// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
 /// They apply to all producers and members of the log.
@@ -46,9 +46,11 @@ use crate::support::errors::error;
 pub struct KafkaOptions {
     pub(crate) topic: String,
     pub(crate) settings: Settings,
-    /// The first invalid property, reported when connecting.
-    refused: Option<Error>,
+    /// The properties that could not be stored, reported when connecting.
+    refused: BTreeMap<String, Error>,
     pub(crate) router: Arc<dyn Router>,
+    /// Whether the user has chosen the router, by its method or by the property `partitioner`.
+    pub(crate) names_router: bool,
     pub(crate) create: Option<(NonZeroU32, u16)>,
     pub(crate) topic_config: BTreeMap<String, String>,
     pub(crate) protocol: Protocol,
@@ -63,8 +65,9 @@ impl KafkaOptions {
         Self {
             topic,
             settings: Settings::new(brokers),
-            refused: None,
+            refused: BTreeMap::new(),
             router: Arc::new(Murmur2),
+            names_router: false,
             create: None,
             topic_config: BTreeMap::new(),
             protocol: Protocol::default(),
@@ -86,8 +89,8 @@ impl KafkaOptions {
     /// `fetch.min.bytes`.
     ///
     /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
-    /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
-    /// reason when connecting.
+    /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused when
+    /// connecting. One error names them all, each with its replacement.
     ///
     /// Unless you set `client.id`, a member's is `procession:` and its name, which is how other
     /// members learn the name; see [`KafkaLog::members`](crate::KafkaLog::members).
@@ -99,8 +102,10 @@ impl KafkaOptions {
     /// 10 ms. If existing records do not arrive, as from slow tiered storage, they wait 500 ms and
     /// then 5 s, or your value if it is higher.
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        if let Err(error) = self.settings.set(name.into(), value.into()) {
-            self.refused.get_or_insert(error);
+        let name = name.into();
+        self.names_router |= canonical(&name) == "partitioner";
+        if let Err(error) = self.settings.set(name.clone(), value.into()) {
+            self.refused.insert(name, error);
         }
         self
     }
@@ -140,9 +145,15 @@ impl KafkaOptions {
     /// Sets the partitioner that maps keys to partitions when sending. It does not affect reading.
     ///
     /// The default is [`Murmur2`], as in the Java client. Choose the one that the topic's other
-    /// producers use, so that all records of a key share a partition.
+    /// producers use, so that all records of a key share a partition. **rdkafka's default is
+    /// [`ConsistentCrc32`](crate::ConsistentCrc32).**
+    ///
+    /// Unless you call this, the log reads up to 512 records in the background when it first sends, and logs a warning
+    /// if their partitions fit another known partitioner. No send waits for that. It needs the Read permission, and
+    /// up to 16 keys that are elsewhere than this router would put them.
     pub fn router(mut self, router: impl Router + 'static) -> Self {
         self.router = Arc::new(router);
+        self.names_router = true;
         self
     }
 
@@ -252,18 +263,20 @@ impl KafkaOptions {
         self
     }
 
-    /// Checks one property against the other options, so that the CLI can report all that are refused.
+    /// Each property that connecting would refuse, by name. For the CLI, which has its own advice for some.
     #[doc(hidden)]
-    pub fn check_property(&self, name: &str, value: &str) -> Result<(), Error> {
-        let mut alone = Settings::new(self.settings.brokers.clone());
-        alone.set(name.to_owned(), value.to_owned())?;
-        alone.check_reserved(|name, value| {
-            reserved::agrees(name, value, &alone.brokers, self.protocol, &*self.router)
-        })?;
-        let native = alone.client(&[], &[]).create_native_config();
-        native
-            .map(drop)
-            .map_err(|cause| error(format!("set the librdkafka property {name:?}"), cause))
+    #[must_use]
+    pub fn refused_properties(&self) -> BTreeMap<String, Error> {
+        let mut refused = self.settings.refused(|name, value| {
+            reserved::agrees(name, value, &self.settings.brokers, self.protocol, &*self.router)
+        });
+        refused.extend(self.refused.clone());
+        if self.protocol != Protocol::Consumer
+            && let Err(error) = self.settings.check_session()
+        {
+            refused.entry("heartbeat.interval.ms".to_owned()).or_insert(error);
+        }
+        refused
     }
 
     /// Validates the broker list and the properties, as far as possible without a client.
@@ -287,14 +300,7 @@ impl KafkaOptions {
             let operation = format!("connect to topic {:?}", self.topic);
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
-        self.refused.clone().map_or(Ok(()), Err)?;
-        let agrees = |name: &str, value: &str| {
-            reserved::agrees(name, value, &self.settings.brokers, self.protocol, &*self.router)
-        };
-        self.settings.check_reserved(agrees)?;
-        if self.protocol != Protocol::Consumer {
-            self.settings.check_session()?;
-        }
+        refuse_all(self.refused_properties())?;
         self.settings.check_tokens()
     }
 }

@@ -9,6 +9,7 @@ use procession_core::{Error, ErrorKind, Remedy};
 use super::client::{Config, canonical};
 use super::oauth::Tokens;
 use super::reserved;
+use crate::support::errors::error;
 
 /// The default of `reconnect.backoff.ms`.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
@@ -36,7 +37,7 @@ impl Settings {
         }
     }
 
-    /// Stores a property. Unknown names are detected when a client is created.
+    /// Stores a property. Unknown names are detected by [`refused`](Self::refused).
     pub(crate) fn set(&mut self, name: String, value: String) -> Result<(), Error> {
         // Without the value: it may be a password.
         if name.contains('\0') || value.contains('\0') {
@@ -63,14 +64,18 @@ impl Settings {
             && tokens.as_ref().map(Arc::as_ptr) == other.tokens.as_ref().map(Arc::as_ptr)
     }
 
-    /// Refuses a reserved property unless its value `agrees` with this crate's.
-    pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
-        for (name, value) in &self.reserved {
-            if let Some(reason) = reserved::reason(name).filter(|_| !agrees(name, value)) {
-                return refuse(name, &format!("{value:?} is not allowed: {reason}"));
-            }
-        }
-        Ok(())
+    /// The properties that cannot be used, with the reason for each. A reserved one must have a value that `agrees`
+    /// with this crate's.
+    pub(super) fn refused(&self, agrees: impl Fn(&str, &str) -> bool) -> BTreeMap<String, Error> {
+        let reserved = self.reserved.iter().filter_map(|(name, value)| {
+            let reason = reserved::reason(name).filter(|_| !agrees(name, value))?;
+            Some((name.clone(), refusal(name, format!("{value:?} is not allowed: {reason}"))))
+        });
+        let invalid = self
+            .properties
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), check_alone(name, value).err()?)));
+        reserved.chain(invalid).collect()
     }
 
     /// Fetches the first token. Without one, librdkafka would wait and never connect.
@@ -188,7 +193,45 @@ impl Settings {
     }
 }
 
+/// librdkafka stops at the first property that it refuses, so it gets one at a time.
+fn check_alone(name: &str, value: &str) -> Result<(), Error> {
+    let mut config = Settings::new(String::new()).client(&[], &[]);
+    let native = config.set(name, value).create_native_config();
+    native.map_err(|cause| error(operation(name), cause))?;
+    let Some(needed) = reserved::idempotence_needs(name, value) else { return Ok(()) };
+    refuse(
+        name,
+        &format!(
+            "remove it, because it must be {needed} with `enable.idempotence`, without which retries could reorder \
+             records"
+        ),
+    )
+}
+
+/// One error for all refused properties.
+pub(super) fn refuse_all(mut refused: BTreeMap<String, Error>) -> Result<(), Error> {
+    if refused.len() <= 1 {
+        return refused.pop_first().map_or(Ok(()), |(_, error)| Err(error));
+    }
+    let item = |((name, error), number): ((&String, &Error), u32)| {
+        format!(
+            "({number}){}",
+            error.to_string().replacen(&operation(name), &format!(" {name:?}"), 1)
+        )
+    };
+    let items: Vec<_> = refused.iter().zip(1..).map(item).collect();
+    let operation = format!("set {} librdkafka properties", items.len());
+    Err(Error::new(ErrorKind::Config, operation).with_hint(items.join(". ")))
+}
+
 fn refuse(name: &str, hint: &str) -> Result<(), Error> {
-    let operation = format!("set the librdkafka property {name:?}");
-    Err(Error::new(ErrorKind::Config, operation).with_hint(hint.to_owned()))
+    Err(refusal(name, hint.to_owned()))
+}
+
+fn refusal(name: &str, hint: String) -> Error {
+    Error::new(ErrorKind::Config, operation(name)).with_hint(hint)
+}
+
+fn operation(name: &str) -> String {
+    format!("set the librdkafka property {name:?}")
 }

@@ -29,6 +29,7 @@ const ADVICE: &[(&str, &str)] = &[
         wording::NO_ZSTD,
         "the dynamically linked librdkafka lacks zstd; use the bundled one or another codec",
     ),
+    (wording::UNKNOWN_PROPERTY, "use librdkafka's name for it, or remove it"),
     (wording::NO_SASL_CALLBACKS, "a token needs `security.protocol` SASL_SSL or SASL_PLAINTEXT"),
 ];
 

@@ -4,6 +4,7 @@
 
 // Configuration errors.
 pub(crate) const IDEMPOTENCE: &str = "enable.idempotence";
+pub(crate) const UNKNOWN_PROPERTY: &str = "No such configuration property";
 pub(crate) const NO_SASL_PROVIDER: &str = "No provider for SASL mechanism";
 /// The end of [`NO_SASL_PROVIDER`], and the mechanism that follows it.
 pub(crate) const NO_GSSAPI: &str = "SASL mechanism GSSAPI";
@@ -57,6 +58,7 @@ mod tests {
         let (handshake, local) = LOCAL_HANDSHAKE_FAILURE.split_once(": ").unwrap();
         let mut formats = vec![
             ["`acks` must be set to `all` when `", IDEMPOTENCE, "` is true"],
+            ["", UNKNOWN_PROPERTY, ": \"%s\""],
             ["", NO_SASL_PROVIDER, " %s: recompile"],
             ["No provider for ", NO_GSSAPI.strip_suffix("GSSAPI").unwrap(), "%s"],
             ["OAuth/", NO_CURL, " and OpenSSL"],

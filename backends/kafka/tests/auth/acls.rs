@@ -7,7 +7,7 @@ use futures::executor::block_on;
 use procession_core::{Batch, Budget, Error, ErrorKind, Log, Partition, Policy, Record, Turn};
 use procession_kafka::KafkaOptions;
 
-use crate::support::topic_name;
+use crate::support::{collect_logs, take_logs, topic_name};
 use crate::{consume, minimal_topic, promptly, read, scram};
 
 fn options(topic: &str) -> KafkaOptions {
@@ -31,6 +31,23 @@ fn without_describe_configs_the_broker_enforces_the_size_limit() {
     assert!(read(&log).unwrap() > 0);
     assert_eq!(consume(&log).unwrap(), 2);
     assert_eq!(block_on(log.lag(&topic)).unwrap(), [0]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_consumer_without_describe_configs_logs_that_once() {
+    collect_logs();
+    let topics = [(); 4].map(|()| minimal_topic(&[]));
+    // Logs with the same properties share the warning, so these must differ from those of other tests.
+    let connect = |topic: &String| options(topic).set("client.rack", &topics[0]).connect_blocking();
+    let [source, park, controls, progress] = topics.each_ref().map(|it| connect(it).unwrap());
+    block_on(source.producer().send(Record::new("a", "1"))).unwrap();
+    let builder = source.subscribe(topic_name("minimal")).on_exhausted(Policy::park(park));
+    let builder = builder.controls(controls).progress_overflow(progress).until_end();
+    assert_eq!(promptly(builder.run(|_| async { Ok::<_, Error>(()) })).unwrap().records_done, 1);
+    let lines = topics.iter().flat_map(|topic| take_logs(topic));
+    let lines: Vec<_> = lines.filter(|line| line.contains("uthoriz")).collect();
+    assert!(matches!(&lines[..], [line] if line.contains("DescribeConfigs")), "{lines:?}");
 }
 
 /// The user has no right on the group id of the client that reads the backlog.

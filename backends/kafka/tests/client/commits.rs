@@ -1,9 +1,7 @@
 //! Goal: commits that other programs copy, move or read lose nothing and replay nothing silently.
 //! Method: a plain client writes them as MirrorMaker 2 and Kafka's tools do.
 
-use std::fmt::{Debug, Write};
 use std::hash::Hasher;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine;
@@ -16,10 +14,8 @@ use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{CommitMode, Consumer};
 use siphasher::sip::SipHasher13;
-use tracing::field::Field;
-use tracing::span::{Attributes, Id};
 
-use crate::support::{Admin, Site, broker};
+use crate::support::{Admin, Site, broker, collect_logs, take_logs};
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
@@ -116,8 +112,7 @@ fn committed_metadata_is_not_valid_base64() {
 }
 
 fn site(records: usize) -> Site {
-    // Only the first test succeeds in setting it.
-    let _ = tracing::subscriber::set_global_default(Logger);
+    collect_logs();
     let site = Site::new(&broker(), "commits", 1);
     site.append(0, (0..records).map(|n| Record::new("a", n.to_string())));
     site
@@ -151,35 +146,6 @@ fn commit(site: &Site, offset: i64, text: &str) {
 /// Checks and removes what was logged for the subscription.
 #[track_caller]
 fn assert_logged(site: &Site, said: &str) {
-    let is_of_site = |line: &mut String| line.contains(&site.subscription);
-    let lines: Vec<_> = LINES.lock().unwrap().extract_if(.., is_of_site).collect();
+    let lines = take_logs(&site.subscription);
     assert!(lines.iter().any(|line| line.contains(said)), "no {said:?} in {lines:?}");
-}
-
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// Collects events in [`LINES`].
-struct Logger;
-
-impl tracing::Subscriber for Logger {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        *metadata.level() <= tracing::Level::INFO
-    }
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        let mut line = String::new();
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            write!(line, "{field}={value:?} ").unwrap();
-        });
-        LINES.lock().unwrap().push(line);
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &tracing::span::Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
 }

@@ -13,6 +13,7 @@ mod many_topics;
 mod mocked;
 mod ordering_keys;
 mod outages;
+mod partitioners;
 mod properties;
 mod readers;
 mod reads;

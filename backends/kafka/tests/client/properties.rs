@@ -62,3 +62,33 @@ fn conflicting_values_are_refused_under_every_name() {
         assert!(error.to_string().contains(name), "{error}");
     }
 }
+
+#[test]
+fn one_error_names_every_refused_property_with_its_replacement() {
+    let refused = [
+        ("group.id", "billing", "subscription name"),
+        ("enable.auto.commit", "true", "`commit_every`"),
+        ("auto.offset.reset", "earliest", "`ConsumerBuilder::start`"),
+        ("enable.partition.eof", "false", "remove it"),
+        ("key.deserializer", "text", "librdkafka's name"),
+        ("sasl.pasword", "s3cret", "librdkafka's name"),
+        ("fetch.min.bytes", "many", "Invalid value"),
+        ("message.max.bytes", "1", "at least 1000"),
+        ("max.in.flight", "6", "<= 5"),
+        ("retries", "0", ">= 1"),
+        ("heartbeat.interval.ms", "60000", "a third"),
+    ];
+    let cluster = Cluster::new(1);
+    let mut options = KafkaLog::connect(cluster.brokers(), "topic").set("client.rack", "a");
+    for (name, value, _) in refused {
+        options = options.set(name, value);
+    }
+    let error = options.connect_blocking().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    let text = error.to_string();
+    assert!(text.starts_with("set 11 librdkafka properties") && !text.contains("s3cret"), "{text}");
+    for (name, _, replacement) in refused {
+        let item = text.split(". (").find(|item| item.contains(&format!(") {name:?}: ")));
+        assert!(item.is_some_and(|item| item.contains(replacement)), "{name} in {text}");
+    }
+}

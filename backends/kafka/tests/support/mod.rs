@@ -5,6 +5,7 @@
 mod brokers;
 mod cluster;
 mod forgetful;
+mod logs;
 mod meter;
 mod proxy;
 mod site;
@@ -28,6 +29,7 @@ use rdkafka::{ClientConfig, TopicPartitionList};
 pub(crate) use brokers::Brokers;
 pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
+pub(crate) use logs::{collect_logs, take_logs};
 pub(crate) use meter::{Meter, Traffic};
 pub(crate) use proxy::proxy;
 pub(crate) use site::{Events, Member, PATIENCE, Place, Site, Step, progress_in, sleep};

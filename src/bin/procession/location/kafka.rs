@@ -1,7 +1,6 @@
 //! Connects to Kafka with the client options of the command line.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use procession::{ConsistentCrc32, ErrorKind, Fnv1a, KafkaLog, KafkaOptions, Protocol};
@@ -14,13 +13,6 @@ use crate::output::{info, logging};
 
 /// By broker list, so that the topics of a cluster share their token and their connections.
 static CLUSTERS: Mutex<BTreeMap<String, KafkaOptions>> = Mutex::new(BTreeMap::new());
-static NAMES_PARTITIONER: AtomicBool = AtomicBool::new(false);
-
-/// Whether the user has set the property `partitioner`. It is remembered when a topic is opened, because the properties
-/// file may be a pipe, which cannot be read again.
-pub(crate) fn names_partitioner() -> bool {
-    NAMES_PARTITIONER.load(Ordering::Relaxed)
-}
 
 pub(super) async fn connect(
     brokers: &str,
@@ -72,7 +64,6 @@ fn with_properties(
     let [partitioner, protocol, assignor] =
         ["partitioner", "group.protocol", "partition.assignment.strategy"]
             .map(|it| converted.get(it));
-    NAMES_PARTITIONER.store(partitioner.is_some(), Ordering::Relaxed);
     options = match partitioner.as_deref() {
         Some("consistent" | "consistent_random") => options.router(ConsistentCrc32),
         Some("fnv1a" | "fnv1a_random") => options.router(Fnv1a),
@@ -83,13 +74,13 @@ fn with_properties(
         (_, None | Some("cooperative-sticky")) => options,
         (_, Some(_)) => options.protocol(Protocol::Eager),
     };
-    let mut refused = converted.refused.clone();
     for (name, value) in &converted.properties {
-        if let Err(error) = options.check_property(name, value) {
-            let advice = java::advice(name).map(|it| format!("`{name}`: {it}"));
-            refused.push(advice.unwrap_or_else(|| error.to_string()));
-        }
         options = options.set(name, value);
+    }
+    let mut refused = converted.refused.clone();
+    for (name, error) in options.refused_properties() {
+        let advice = java::advice(&name).map(|it| format!("`{name}`: {it}"));
+        refused.push(advice.unwrap_or_else(|| error.to_string()));
     }
     if !refused.is_empty() {
         return Err(format!("cannot use these Kafka properties:\n  {}", refused.join("\n  ")));

@@ -20,7 +20,7 @@ use procession::AnyLog;
 pub(crate) use procession::location::Location;
 
 #[cfg(feature = "kafka")]
-pub(crate) use self::kafka::{names_partitioner, options as kafka_options};
+pub(crate) use self::kafka::options as kafka_options;
 pub(crate) use self::open::{IfMissing, Readable, migrate_if_unreadable, open_for_writing};
 pub(crate) use self::properties::{ClientArgs, sets_secret};
 pub(crate) use self::related::{beside, split_topics, with_login_of};
