@@ -1,5 +1,7 @@
 //! The commands, options and configuration keys of each release. See `tests/compat/README.md`.
 
+mod fixtures;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

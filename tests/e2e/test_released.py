@@ -58,6 +58,7 @@ RELEASES = {
     "1160061": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
     "92ecc21": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
     "7b546798": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
+    "7b192494": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
 }
 
 
