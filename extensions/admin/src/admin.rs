@@ -172,6 +172,10 @@ impl Admin {
     /// Serves the output of `render` at `/metrics`, for an application that installs its own recorder.
     /// By default, `serve` and `router` call [`install_recorder`](crate::install_recorder).
     ///
+    /// The recorder must be of `metrics` 0.25; for other versions, see [`render_metrics`](crate::render_metrics). If the
+    /// output lacks the series of a running consumer, a warning is logged once. Empty output is replaced by a comment
+    /// with that warning.
+    ///
     /// ```
     /// # use metrics_exporter_prometheus::PrometheusHandle;
     /// # fn f(admin: procession_admin::Admin, prometheus: PrometheusHandle) {
@@ -264,7 +268,8 @@ impl Admin {
     }
 
     fn routes(self, forwarder: &Arc<Forwarder>, access: Access) -> Router {
-        let render = self.render.or_else(prometheus::default_render);
+        let own = self.render.map(|render| prometheus::explaining(render, self.consumers));
+        let render = own.or_else(prometheus::default_render);
         routes::router(forwarder, self.tables, access, render, self.on_action)
             .layer(Extension(self.cli_hooks))
             .layer(Extension(self.ready_checks))

@@ -138,5 +138,5 @@ mod tenants;
 pub use admin::Admin;
 #[doc(hidden)]
 pub use peers::call;
-pub use prometheus::install_recorder;
+pub use prometheus::{install_recorder, render_metrics};
 pub use server::AdminServer;

@@ -1,6 +1,6 @@
 //! The default recorder and the `/metrics` route.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 use std::thread;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use axum::response::IntoResponse;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use procession_core::{Error, ErrorKind};
 
+use crate::consumers::Consumers;
 use crate::refusal::Refusal;
 
 pub(crate) type Render = Arc<dyn Fn() -> String + Send + Sync>;
@@ -24,6 +25,10 @@ const BUCKETS: [f64; 24] = [
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 const OTHER_RECORDER: &str = "the process already has another `metrics` recorder; use its exporter, \
                               or pass its render function to `Admin::metrics`";
+const NO_SERIES: &str = "the function of `Admin::metrics` renders no series of procession, which \
+                         reports only to a recorder of `metrics` 0.25; if the application's is of \
+                         another version, call `install_recorder`, and append `render_metrics()` \
+                         to that function's output";
 
 static RECORDER: LazyLock<Result<PrometheusHandle, String>> = LazyLock::new(install);
 
@@ -44,6 +49,21 @@ pub fn install_recorder() -> Result<(), Error> {
     })
 }
 
+/// Renders the series of the recorder of [`install_recorder`] in Prometheus's text format, and installs it if needed.
+/// The text is empty if that fails.
+///
+/// Each version of the `metrics` crate has its own global recorder, and procession reports to that of 0.25. If your
+/// application uses another version, serve both:
+///
+/// ```
+/// # fn f(admin: procession_admin::Admin, render_own: fn() -> String) {
+/// let admin = admin.metrics(move || render_own() + &procession_admin::render_metrics());
+/// # }
+/// ```
+pub fn render_metrics() -> String {
+    RECORDER.as_ref().map(PrometheusHandle::render).unwrap_or_default()
+}
+
 fn install() -> Result<PrometheusHandle, String> {
     let builder = PrometheusBuilder::new().set_buckets(&BUCKETS).expect("there are buckets");
     let handle = builder.install_recorder().map_err(|_| OTHER_RECORDER)?;
@@ -62,6 +82,21 @@ fn install() -> Result<PrometheusHandle, String> {
 pub(crate) fn default_render() -> Option<Render> {
     let recorder = RECORDER.as_ref().ok()?;
     Some(Arc::new(|| recorder.render()))
+}
+
+/// Wraps the application's function, to say why its output has no series of procession.
+pub(crate) fn explaining(render: Render, consumers: Consumers) -> Render {
+    let logged = Once::new();
+    Arc::new(move || {
+        // A consumer publishes when it starts, so one that is ready before the rendering has series.
+        let expects_series = consumers.iter().any(|(_, handle)| handle.health().ready);
+        let text = render();
+        if expects_series && !text.contains("procession") {
+            logged.call_once(|| tracing::warn!("{NO_SERIES}"));
+        }
+        // Other output stays as it is, because OpenMetrics allows no comments.
+        if text.trim().is_empty() { format!("# {NO_SERIES}\n") } else { text }
+    })
 }
 
 pub(crate) async fn scrape(
