@@ -1,6 +1,7 @@
 //! The commands on Kafka.
 
 mod clients;
+mod security;
 mod transaction;
 
 use std::net::TcpListener;

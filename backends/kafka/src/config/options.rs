@@ -263,6 +263,12 @@ impl KafkaOptions {
         self
     }
 
+    /// The same connection, for a topic that belongs to a subscription.
+    pub(crate) fn for_own_topic(&self, topic: String) -> Self {
+        let topic_config = BTreeMap::new();
+        Self { topic, create: None, topic_config, growth_barrier: None, ..self.clone() }
+    }
+
     /// Each property that connecting would refuse, by name. For the CLI, which has its own advice for some.
     #[doc(hidden)]
     #[must_use]
@@ -275,6 +281,9 @@ impl KafkaOptions {
             && let Err(error) = self.settings.check_session()
         {
             refused.entry("heartbeat.interval.ms".to_owned()).or_insert(error);
+        }
+        if let Err(error) = self.settings.check_schemes() {
+            refused.entry("security.protocol".to_owned()).or_insert(error);
         }
         refused
     }

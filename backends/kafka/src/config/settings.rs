@@ -78,6 +78,25 @@ impl Settings {
         reserved.chain(invalid).collect()
     }
 
+    /// Refuses a broker such as `SSL://host:9093` if the security of its scheme would not be used. librdkafka would
+    /// skip it, and connect to the others without.
+    pub(crate) fn check_schemes(&self) -> Result<(), Error> {
+        let default = if self.tokens.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
+        let used = self.get("security.protocol").unwrap_or(default).trim().to_uppercase();
+        for (scheme, _) in self.brokers.split(',').filter_map(|it| it.trim().split_once("://")) {
+            let scheme = scheme.to_uppercase();
+            if matches!(&*scheme, "SSL" | "SASL_SSL" | "SASL_PLAINTEXT")
+                && ["SASL", "SSL"].iter().any(|part| scheme.contains(part) && !used.contains(part))
+            {
+                let hint = format!(
+                    "it is {used}, but a broker's address asks for {scheme}; set it to {scheme}"
+                );
+                return refuse("security.protocol", &hint);
+            }
+        }
+        Ok(())
+    }
+
     /// Fetches the first token. Without one, librdkafka would wait and never connect.
     pub(crate) fn check_tokens(&self) -> Result<(), Error> {
         let Some(tokens) = &self.tokens else {

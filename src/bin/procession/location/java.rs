@@ -102,7 +102,8 @@ pub(super) fn convert(given: &[(String, String)], brokers: &str, client: &Client
     let newest: BTreeMap<_, _> = given.iter().map(|(name, _)| name).zip(0..).collect();
     for ((name, value), at) in given.iter().zip(0..) {
         if newest[name] == at
-            && let Err(advice) = converter.add(name, value)
+            && let Err(advice) =
+                converter.check_security(name, value).and_then(|()| converter.add(name, value))
         {
             converter.out.refused.push(format!("`{name}`: {advice}"));
         }
@@ -129,6 +130,29 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
+    /// Refuses a property that asks for TLS or a login in a way that has no effect, unless that is used anyway.
+    fn check_security(&self, name: &str, value: &str) -> Result<(), &'static str> {
+        let (asked, given) = (protocols_in(name, value), self.get("security.protocol"));
+        let default = if self.client.oauth_command.is_some() { "sasl_ssl" } else { "plaintext" };
+        let used = given.as_deref().unwrap_or(default);
+        let asks = |part: &str| asked.iter().any(|it| it.contains(part));
+        let needs = |part: &str| asks(part) || used.contains(part);
+        if ["sasl", "ssl"].iter().all(|part| !asks(part) || used.contains(part)) {
+            return Ok(());
+        }
+        Err(match (needs("sasl"), needs("ssl")) {
+            (true, true) => {
+                "the security that it asks for would not be used; set `security.protocol=SASL_SSL`, or remove it"
+            }
+            (true, false) => {
+                "the login that it asks for would not be used; set `security.protocol=SASL_PLAINTEXT`, or remove it"
+            }
+            (false, _) => {
+                "it asks for TLS, which would not be used; set `security.protocol=SSL`, or remove it"
+            }
+        })
+    }
+
     fn add(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
         // librdkafka quotes a refused value in its error, which would print the secret.
         if sets_secret(value) && !SECRETS.iter().any(|it| name.ends_with(it))
@@ -283,6 +307,27 @@ impl Converter<'_> {
     fn get(&self, name: &str) -> Option<String> {
         last(self.given, name)
     }
+}
+
+/// The security protocols, in lower case, that a property of Spring or the schemes in a list of brokers name.
+fn protocols_in(name: &str, value: &str) -> Vec<String> {
+    // Spring ignores case and dashes.
+    let name = name.to_ascii_lowercase().replace(['.', '-', '_'], "");
+    let value = value.to_ascii_lowercase();
+    // Schema registries and interceptors have their own connections.
+    let is_spring = name.starts_with("spring")
+        && name.contains("kafka")
+        && !["schemaregistry", "interceptor"].iter().any(|it| name.contains(it));
+    if is_spring && name.ends_with("securityprotocol") {
+        return vec![value];
+    }
+    let lists_brokers =
+        matches!(name.trim_start_matches("topic"), "bootstrapservers" | "metadatabrokerlist")
+            || is_spring && (name.ends_with("bootstrapservers") || name.ends_with("brokers"));
+    let schemes = value.split(',').filter_map(|it| Some(it.split_once("://")?.0.trim()));
+    // Any other scheme is the name of a listener.
+    let protocols = schemes.filter(|it| matches!(*it, "ssl" | "sasl_ssl" | "sasl_plaintext"));
+    if lists_brokers { protocols.map(str::to_owned).collect() } else { Vec::new() }
 }
 
 /// The value that applies, in lower case.
