@@ -28,3 +28,17 @@ fn a_connection_string_is_not_repeated() {
         }
     }
 }
+
+#[test]
+fn a_retention_limit_that_the_volume_cannot_reach_gets_a_warning() {
+    let folder = Folder::new();
+    for (command, warns) in [
+        ("create log --retain-bytes 100000TiB", true),
+        ("retention log", true),
+        ("retention log --retain-bytes 10MiB", false),
+    ] {
+        let ended = folder.run(command);
+        assert_eq!(ended.err.contains("full before retention"), warns, "{command}: {ended:?}");
+        ended.ok();
+    }
+}

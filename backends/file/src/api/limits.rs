@@ -6,7 +6,9 @@ use std::time::Duration;
 use procession_core::{CleanupPolicy, Error};
 
 use super::file_reader::FileReader;
-use crate::disk::RealDisk;
+use super::options::space::{other_bytes, used_bytes};
+use crate::disk::{Disk, RealDisk};
+use crate::progress::FILE_BYTES;
 use crate::retention::policy::RetentionRules;
 use crate::segment::folder::Folder;
 use crate::stored_limits;
@@ -17,6 +19,17 @@ impl FileReader {
     /// If their file cannot be read.
     pub fn stored_limits(&self) -> Result<CleanupPolicy, Error> {
         Ok(stored_limits::read(&self.stream().folder)?.cleanup_policy())
+    }
+
+    /// The bytes that the volume lacks for the stored limits to take effect before it is full. `None` if it has enough,
+    /// or if that is unknown.
+    pub fn missing_bytes(&self) -> Option<u64> {
+        let folder = &self.stream().folder;
+        let segments = stored_limits::read(folder).ok()?.space_needed(folder.segment_bytes)?;
+        let needed = segments.saturating_add(other_bytes(folder.segment_bytes, FILE_BYTES));
+        let used = used_bytes(folder, &RealDisk.list(self.path()).ok()?);
+        let space = RealDisk.free_bytes(self.path())?.saturating_add(used);
+        (needed > space).then(|| needed - space)
     }
 
     /// The next writer that opens the log applies them.

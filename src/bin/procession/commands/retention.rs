@@ -89,6 +89,15 @@ impl Limits {
                 );
             }
         }
+        if let Some(bytes) = log.missing_bytes() {
+            note(&format!(
+                "the volume of {} will be full before retention deletes anything; a file log needs room for the \
+                 retained records and two segments of 64 MiB, so add {} MiB, or lower a --retain-bytes that is above \
+                 one segment",
+                log.path().display(),
+                bytes.div_ceil(1 << 20)
+            ));
+        }
         let stored = Retention::of(log.stored_limits()?);
         let running = log.writer_policy().await.map(Retention::of).filter(|it| *it != stored);
         let note = running.map(|it| {

@@ -6,7 +6,7 @@ mod read_only;
 mod retain;
 #[cfg(unix)]
 mod shared;
-mod space;
+pub(super) mod space;
 
 mod stepped;
 

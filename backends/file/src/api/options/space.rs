@@ -14,16 +14,14 @@ impl OpenOptions {
     /// that it can be consumed; it gets a warning. `names` are the entries of the folder.
     pub(super) fn check_space(&self, folder: &Folder, names: &[String]) -> Result<(), Error> {
         let Some(segments) = self.rules.space_needed(self.segment_bytes) else { return Ok(()) };
-        // The last term is for the small files.
-        let other = 2 * self.progress_bytes as u64 + self.segment_bytes / 64;
+        let other = other_bytes(self.segment_bytes, self.progress_bytes);
         let needed = segments.saturating_add(other);
         let new = !names.iter().any(|name| Folder::parse(name).is_some());
         let refuse = match self.disk.free_bytes(&self.path) {
             Some(free) => {
-                let sizes = names.iter().filter_map(|name| folder.file_size(&folder.at(name)).ok());
                 let mut space = free;
                 if space < needed {
-                    space = space.saturating_add(sizes.sum());
+                    space = space.saturating_add(used_bytes(folder, names));
                 }
                 if space >= needed {
                     return Ok(());
@@ -49,6 +47,16 @@ impl OpenOptions {
         tracing::warn!(folder = %self.path.display(), "{hint}");
         Ok(())
     }
+}
+
+/// The bytes that a log needs beside its segments. The last term is for the small files.
+pub(crate) const fn other_bytes(segment_bytes: u64, progress_bytes: usize) -> u64 {
+    2 * progress_bytes as u64 + segment_bytes / 64
+}
+
+/// The size of these entries of the folder.
+pub(crate) fn used_bytes(folder: &Folder, names: &[String]) -> u64 {
+    names.iter().filter_map(|name| folder.file_size(&folder.at(name)).ok()).sum()
 }
 
 /// Finds out whether `bytes` fit by writing them.
