@@ -2,6 +2,7 @@
 
 mod batches;
 mod config;
+mod open_files;
 mod options;
 mod released;
 mod requests;

@@ -9,6 +9,7 @@ mod commands;
 mod error;
 mod key_format;
 mod location;
+mod open_files;
 mod output;
 mod size;
 mod stop;
@@ -22,6 +23,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     stop::exit_on_signal_as_init();
+    open_files::raise_limit();
     output::wording::install();
     output::logging::install(args::hide_passwords);
     match futures::executor::block_on(args::parse().run()) {

@@ -107,13 +107,19 @@ fn transport(url: &Url, tcp: HttpConnector) -> Result<Transport, BoxError> {
     }
 }
 
-/// Explains the error for a server certificate that is marked as a CA. rustls has no readable message for it.
+/// Explains the errors for a server certificate that is marked as a CA, or has an unknown issuer. rustls has no
+/// readable messages for them.
 fn explain(error: impl Into<BoxError>) -> BoxError {
     const MARKED_AS_CA: &str = "invalid peer certificate: the server's certificate is marked as a CA, which is the \
         default of `openssl req -x509`; create it again with `-addext basicConstraints=critical,CA:FALSE`";
+    const UNKNOWN_CA: &str = "invalid peer certificate: its issuer is unknown; set SSL_CERT_FILE to a PEM file \
+        with the CA's certificate";
     let error = error.into();
-    if root_cause(&*error).to_string().contains("CaUsedAsEndEntity") {
+    let cause = root_cause(&*error).to_string();
+    if cause.contains("CaUsedAsEndEntity") {
         MARKED_AS_CA.into()
+    } else if cause.contains("UnknownIssuer") {
+        UNKNOWN_CA.into()
     } else {
         error
     }

@@ -82,7 +82,8 @@ impl HttpArgs {
         let endpoint = Endpoint::new(url, events, credentials, timeout, subscription, until_end)?;
         let threads =
             Threads::start(threads).map_err(|e| format!("cannot start the HTTP client: {e}"))?;
-        Ok(Some(Push { threads, endpoint: Arc::new(endpoint), bulk }))
+        let records_per_request = self.http_batch.map_or(1, usize::from);
+        Ok(Some(Push { threads, endpoint: Arc::new(endpoint), bulk, records_per_request }))
     }
 }
 
@@ -91,6 +92,7 @@ pub(super) struct Push {
     threads: Threads,
     endpoint: Arc<Endpoint>,
     bulk: Option<Bulk>,
+    records_per_request: usize,
 }
 
 impl Push {
@@ -103,12 +105,17 @@ impl Push {
         self.bulk.is_some()
     }
 
+    /// How many requests run at this concurrency, if batches are full.
+    pub(super) const fn requests(&self, concurrency: usize) -> usize {
+        concurrency.div_ceil(self.records_per_request)
+    }
+
     pub(super) fn endpoint(&self) -> Arc<Endpoint> {
         Arc::clone(&self.endpoint)
     }
 
     pub(super) async fn run(self, consumer: Consumer) -> Result<Summary, Error> {
-        let Self { threads, endpoint, bulk } = self;
+        let Self { threads, endpoint, bulk, .. } = self;
         threads.handle().spawn(endpoint.service().watch(consumer.handle()));
         match bulk {
             Some(bulk) => {
