@@ -16,9 +16,9 @@ data:
     drain_within = "30s"
     portable_headers = true
     unwrap_events = true
-    on_exhausted = { park = "kafka://kafka:9092/billing-parked" }
-    controls = "kafka://kafka:9092/billing-controls"
-    progress_overflow = "kafka://kafka:9092/billing-progress"
+    on_exhausted = { park = { beside_source = "billing-parked" } }
+    controls = { beside_source = "billing-controls" }
+    progress_overflow = { beside_source = "billing-progress" }
 ---
 # Resolves to all replicas, so that `procession admin` reaches every partition through any of them.
 apiVersion: v1
@@ -72,6 +72,9 @@ spec:
             - name: PROCESSION_ADMIN_TOKEN
               valueFrom:
                 secretKeyRef: {name: billing-procession, key: admin-token}
+          # Raise it with the memory budget; see docs/costs.md.
+          resources:
+            requests: {memory: 256Mi}
           ports:
             - {name: admin, containerPort: 9464}
           livenessProbe:

@@ -184,9 +184,8 @@ def test_two_replicas_run_with_the_sidecar_manifest(run: Run) -> None:
     topic = run.kafka.new_topic(4)
     run.shell(f"procession init {run.kafka.log(topic)} --subscription {topic} > procession.toml")
     manifest = (ROOT / "ops/sidecar.yml").read_text().replace("localhost:8080", f"127.0.0.1:{run.port}")
-    manifest = re.sub(r"kafka:9092/(orders|billing)", f"{run.kafka.brokers}/{topic}", manifest).replace(
-        "/etc/procession/", ""
-    )
+    manifest = manifest.replace("kafka:9092/orders", f"{run.kafka.brokers}/{topic}").replace('"billing-', f'"{topic}-')
+    manifest = manifest.replace("/etc/procession/", "")
     [config] = re.findall(r"procession\.toml: \|\n(.*?)^---", manifest, re.MULTILINE | re.DOTALL)
     printed = (run.folder / "procession.toml").read_text()
     assert tomllib.loads(config) == tomllib.loads(printed), "expected the manifest to have the settings of `init`"

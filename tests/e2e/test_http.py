@@ -129,9 +129,11 @@ def test_the_autoscaling_rule_finds_its_metrics(run: Run) -> None:
     [*_, recorded] = re.findall(r"- record: (\S+)", rules)
     assert f"query: {recorded}{{" in manifest, f"expected the manifest to query {recorded}"
 
-    # The manifest's configuration and options, with folders for its topics.
+    assert "requests: {memory: 256Mi}" in manifest, "expected a memory request above the consumer's peak"
+
+    # The manifest's configuration and options, on a file log.
     [config] = re.findall(r"procession\.toml: \|\n(.*?)^---", manifest, re.MULTILINE | re.DOTALL)
-    (run.folder / "sidecar.toml").write_text(config.replace("kafka://kafka:9092/", ""))
+    (run.folder / "sidecar.toml").write_text(config)
     send_orders(run)
     run.python_receiver()
     consumer = run.consumer("orders", "billing", "--config=sidecar.toml", "--admin=127.0.0.1:0", "--log-format=json")
@@ -157,6 +159,7 @@ def test_only_a_trusted_server_gets_records(run: Run) -> None:
         options = ["--park", "parked", "--attempts", "1"]
         consumer = run.consumer("orders", "s", *options, scheme="https", SSL_CERT_FILE="trusted.crt", SSL_CERT_DIR="")
         wait_until(lambda: re.search("waiting for .*certificate", consumer.errors()), "a refused certificate")
+        assert "set SSL_CERT_FILE" in consumer.errors(), "expected a remedy for the unknown CA"
         assert not accepted, "expected no request to an unknown server"
         current = "trusted"
         wait_until(lambda: len(accepted) == len(ORDERS), "the records")
