@@ -233,9 +233,14 @@ impl Sample {
         let misplaced: HashSet<_> = self.keys.iter().filter(|it| !self.fits(own, it)).collect();
         let bits_per_key = f64::from(self.partitions.get()).log2();
         KNOWN.into_iter().find(|known| {
-            let explained = misplaced.iter().filter(|it| self.fits(known.router, it)).count();
-            10 * explained >= 9 * misplaced.len()
-                && explained as f64 * bits_per_key >= EVIDENCE_BITS
+            let explained = misplaced.iter().filter(|it| self.fits(known.router, it));
+            // FNV-1a deals out keys that differ only in their last byte in turn, as a producer might. They count once.
+            let ignored = usize::from(known.router.id() == Fnv1a.id());
+            let stems: HashSet<_> = (explained.clone())
+                .map(|(key, _)| &key.as_bytes()[..key.as_bytes().len() - ignored])
+                .collect();
+            10 * explained.count() >= 9 * misplaced.len()
+                && stems.len() as f64 * bits_per_key >= EVIDENCE_BITS
         })
     }
 }
@@ -247,7 +252,7 @@ mod tests {
     /// The partitioner that is blamed if `place` has chosen the partitions of these keys.
     fn blamed(
         partitions: u32,
-        keys: std::ops::Range<u32>,
+        keys: impl Iterator<Item = u32>,
         place: impl Fn(u32, &[u8]) -> u32,
     ) -> Option<&'static str> {
         let place = |number| {
@@ -271,7 +276,8 @@ mod tests {
                     0 => Murmur2.route(key, count(partitions)),
                     _ => router.route(key, count(partitions)),
                 };
-                assert_eq!(blamed(partitions, 0..96, place), Some(*name), "{partitions}");
+                let keys = (0..96).map(|number| number * 7);
+                assert_eq!(blamed(partitions, keys, place), Some(*name), "{partitions}");
             }
         }
     }
