@@ -1,8 +1,12 @@
 //! Settings from TOML and from the environment.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
-use procession::{ConsumerBuilder, ErrorKind, Failure, Policy, Retry, TenantLimits};
+use procession::{
+    ConsumerBuilder, Error, ErrorKind, Failure, Inlet, Membership, Policy, Retry, Seat,
+    Subscription, TenantLimits,
+};
 use procession_core::ConsumerSettings;
 use procession_memory::MemoryLog;
 
@@ -49,6 +53,7 @@ fn toml_and_the_environment_give_the_same_settings() {
         ("tenant_shared", "true"),
         ("start", "\"2027-01-31T12:00:00Z\""),
         ("out_of_range", "\"earliest\""),
+        ("absent_key", "\"serial\""),
     ];
     for (key, value) in all {
         let variable = (format!("APP_{}", key.to_uppercase()), value.replace('"', ""));
@@ -57,6 +62,22 @@ fn toml_and_the_environment_give_the_same_settings() {
         assert_eq!(from_environment, toml(&format!("{key} = {value}")));
         assert_ne!(from_environment, ConsumerSettings::default());
     }
+}
+
+/// Kafka derives `max.poll.interval.ms` and its own deadline for a handoff from the subscription.
+#[test]
+fn the_membership_learns_the_drain_limit_of_the_settings() {
+    struct Refusing;
+    #[async_trait::async_trait]
+    impl Membership for Refusing {
+        async fn join(&self, to: &Subscription, _: Arc<dyn Inlet>) -> Result<Box<dyn Seat>, Error> {
+            Err(Error::new(ErrorKind::Closed, format!("join with {:?}", to.drain_within)))
+        }
+    }
+    let world = Virtual::new();
+    let builder = builder(&world).membership(Refusing).settings(&toml("drain_within = '8m'"));
+    let error = world.block_on(builder.run(|_| async { Ok::<_, Failure>(()) })).unwrap_err();
+    assert!(error.to_string().contains("Some(480s)"), "{error}");
 }
 
 #[test]

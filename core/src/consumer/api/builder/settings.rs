@@ -10,6 +10,7 @@ use super::ConsumerBuilder;
 use crate::consumer::config::Start;
 use crate::executor::{Rate, TenantLimits};
 use crate::membership::OutOfRange;
+use crate::types::{AbsentKey, Budget, GroupKey};
 
 /// The settings of a consumer that an operator tunes, for any serde format. Pass them to
 /// [`ConsumerBuilder::settings`].
@@ -58,6 +59,7 @@ use crate::membership::OutOfRange;
 /// | `tenant_limits_of` | None | A table of those five limits by tenant, without the prefix `tenant_` | One tenant that needs other limits |
 /// | `start` | `"earliest"` | Where a new subscription starts: `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` | Old records that a new subscription does not need |
 /// | `out_of_range` | `"fail"` | What to do if retention has deleted unfinished records: `"fail"`, `"earliest"` or `"latest"` | A consumer that should continue after such a loss |
+/// | `absent_key` | Depends on the ordering key; see the method | Records without a key: `"serial"` runs them in order within each partition, `"spread"` in any order, and `"stop"` stops the consumer. With an ordering key, `"fail"` applies the failure policy | A consumer that stops at a record without a key |
 /// | `member_name` | `HOST:PID` | The member's name in the status and the CLI | Names that do not lead to the process |
 ///
 /// Settings that the handler depends on, such as batches, the ordering key and the failure policy, stay in code.
@@ -104,7 +106,17 @@ pub struct ConsumerSettings {
     start: Option<Start>,
     #[serde(deserialize_with = "out_of_range")]
     out_of_range: Option<OutOfRange>,
+    absent_key: Option<AbsentKeyName>,
     member_name: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum AbsentKeyName {
+    Serial,
+    Spread,
+    Stop,
+    Fail,
 }
 
 /// # Settings from a file
@@ -148,35 +160,37 @@ impl ConsumerBuilder {
             ref tenant_limits_of,
             start,
             out_of_range,
+            absent_key,
             ref member_name,
         } = *settings;
-        if let Some(name) = member_name {
-            self = self.member_name(name);
-        }
-        if let Some(delay) = delay_by {
-            self = self.delay_by(delay);
-        }
-        let options = &mut self.options;
-        options.concurrency = concurrency.unwrap_or(options.concurrency);
-        options.is_concurrency_set |= concurrency.is_some();
-        options.workers = workers.or(options.workers);
-        options.turns_per_second = turns_per_second.or(options.turns_per_second);
-        options.isolated_groups_max = isolated_groups_max.unwrap_or(options.isolated_groups_max);
-        options.turn_timeout = turn_timeout.or(options.turn_timeout);
-        options.group_interval = group_interval.unwrap_or(options.group_interval);
-        options.commit_every = commit_every.unwrap_or(options.commit_every);
-        options.drain_within = drain_within.unwrap_or(options.drain_within);
-        options.budget.records = budget_records.unwrap_or(options.budget.records);
-        options.budget.bytes = budget_bytes.unwrap_or(options.budget.bytes);
-        options.start = start.unwrap_or(options.start);
-        options.out_of_range = out_of_range.unwrap_or(options.out_of_range);
+        let budget = self.options.budget;
+        let budget = Budget::new(
+            budget_records.unwrap_or(budget.records),
+            budget_bytes.unwrap_or(budget.bytes),
+        );
+        // Always through the methods, because some of them set more than one field.
+        self = self
+            .with(concurrency, Self::concurrency)
+            .with(workers, Self::workers)
+            .with(turns_per_second, Self::turns_per_second)
+            .with(isolated_groups_max, Self::isolated_groups_max)
+            .with(turn_timeout, Self::turn_timeout)
+            .with(group_interval, Self::group_interval)
+            .with(delay_by, Self::delay_by)
+            .with(commit_every, Self::commit_every)
+            .with(drain_within, Self::drain_within)
+            .with(start, Self::start)
+            .with(out_of_range, Self::out_of_range)
+            .with(absent_key, Self::absent_key_named)
+            .with(member_name.as_ref(), Self::member_name)
+            .budget(budget);
         let is_tuned = min_groups.is_some() || probe_every.is_some() || give_up_after.is_some();
         if let Some(is_on) = circuit_breaker.or_else(|| is_tuned.then_some(true)) {
-            let mut breaker = options.circuit_breaker.take().unwrap_or_default();
+            let mut breaker = self.options.circuit_breaker.take().unwrap_or_default();
             breaker.min_groups = min_groups.unwrap_or(breaker.min_groups);
             breaker.probe_every = probe_every.unwrap_or(breaker.probe_every);
             breaker.give_up_after = give_up_after.or(breaker.give_up_after);
-            options.circuit_breaker = is_on.then_some(breaker);
+            self = self.with(is_on.then_some(breaker), Self::circuit_breaker);
         }
         let defaults = TenantLimits {
             weight: tenant_weight,
@@ -185,12 +199,14 @@ impl ConsumerBuilder {
             burst: tenant_burst,
             shared: tenant_shared,
         };
-        options.tenant_limits = defaults.or(options.tenant_limits);
+        let defaults = defaults.or(self.options.tenant_limits);
+        self = self.tenant_limits(defaults);
         for (tenant, new) in tenant_limits_of {
-            let limits = options.tenant_overrides.entry(tenant.clone().into()).or_default();
-            *limits = new.or(*limits);
+            let tenant = GroupKey::from(tenant.clone());
+            let old = self.options.tenant_overrides.get(&tenant).copied().unwrap_or_default();
+            self = self.tenant_limits_of(tenant, new.or(old));
         }
-        let mut retry = options.retry.clone();
+        let mut retry = self.options.retry.clone();
         if retry_attempts.is_some() || retry_for.is_some() {
             retry = retry.with_time_limit(retry_for).attempts(retry_attempts.unwrap_or(u32::MAX));
         }
@@ -201,6 +217,22 @@ impl ConsumerBuilder {
             retry = retry.max(delay);
         }
         self.retry(retry)
+    }
+
+    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => set(self, value),
+            None => self,
+        }
+    }
+
+    const fn absent_key_named(mut self, name: AbsentKeyName) -> Self {
+        self.options.rejects_unkeyed = matches!(name, AbsentKeyName::Stop);
+        self.absent_key(match name {
+            AbsentKeyName::Serial => AbsentKey::Serial,
+            AbsentKeyName::Spread => AbsentKey::Spread,
+            AbsentKeyName::Stop | AbsentKeyName::Fail => AbsentKey::Reject,
+        })
     }
 }
 
