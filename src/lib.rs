@@ -32,6 +32,7 @@
 //! |---|---|
 //! | Open a log | `FileLog`, `PostgresLog` or `KafkaLog`; `AnyLog` for any of them, by URL; `MemoryLog` in tests |
 //! | Send records | [`Producer`], [`Record`] |
+//! | Start a consumer for production | The log's `subscribe_for_production`, which parks failing keys and waits out outages |
 //! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
 //! | Write to another log from a handler, exactly once | [`Turn::emit`], [`ConsumerBuilder::exactly_once`] |
 //! | Write the records of many keys in one call | [`Bulk`] |
@@ -55,7 +56,8 @@
 //! - **No loss.** A record with a *synced* receipt survives a power cut. Committed progress never
 //!   includes an unfinished record.
 //! - **At least once.** After a crash, only records whose progress was not durable run again. Make
-//!   handlers idempotent, with [`Turn::record_id`] as the key.
+//!   handlers idempotent, with [`Turn::record_id`] and the record's `log_time` as the key, because a restored log
+//!   reuses ids.
 //!
 //! # Features
 //! | Feature | Adds |

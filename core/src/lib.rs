@@ -39,6 +39,8 @@ mod offsets;
 mod output;
 mod overflow;
 mod producer;
+#[doc(hidden)]
+pub mod production;
 mod resize;
 mod router;
 mod runtime;

@@ -78,6 +78,26 @@ impl AnyLog {
         either!(self, log => log.subscribe(name))
     }
 
+    /// Like [`subscribe`](Self::subscribe), with the logs and the settings that a consumer needs in production. Later
+    /// calls on the builder override the settings.
+    ///
+    /// It opens the logs that `procession init` names, beside this one, and creates those that are missing. A failing
+    /// record is retried for 10 minutes, and then its key is parked. The circuit breaker is on, and a turn times out
+    /// after 25 s. The method of each backend has the details, such as [`FileLog::subscribe_for_production`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some logs may have been created. The call can be repeated.
+    ///
+    /// # Errors
+    /// Those of the backend's method.
+    pub async fn subscribe_for_production(
+        &self,
+        name: impl Into<Arc<str>>,
+    ) -> Result<ConsumerBuilder, Error> {
+        let name = name.into();
+        either!(self, log => log.subscribe_for_production(name).await)
+    }
+
     /// The store that has the progress of this log's subscriptions.
     #[must_use]
     pub fn store(&self) -> Arc<dyn OffsetStore> {

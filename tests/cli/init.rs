@@ -50,8 +50,53 @@ fn a_file_log_is_set_up() {
     assert!(folder.ok("retention billing_eu-parked").contains("finished records older than 7d"));
     folder.send("other-parked", &[("a", "1")]);
     folder.run("init orders --subscription other").fails(&["a log of other records"]);
-    folder.run("init other-parked --subscription other").fails(&["another --subscription"]);
+    folder
+        .run("init other-parked --subscription other")
+        .fails(&["another name for the subscription"]);
     assert!(folder.ok("retention other-parked").contains("keeps every record"));
+}
+
+#[test]
+fn the_file_of_one_environment_parks_beside_the_source_of_another() {
+    let folder = Folder::new();
+    for environment in ["staging", "production"] {
+        std::fs::create_dir(folder.path(environment)).unwrap();
+        folder.send(&format!("{environment}/orders"), &[("a", "bad")]);
+    }
+    folder.write("c.toml", folder.ok("init staging/orders --subscription billing"));
+    folder.ok("consume production/orders --subscription billing --config c.toml --until-end --exec exit 65");
+    assert!(folder.ok("parked list --log production/billing-parked").contains("billing"));
+    folder.run("parked list --log staging/billing-parked").fails(&["no parked"]);
+    assert!(!folder.path("production/billing-controls").exists());
+
+    std::fs::remove_dir_all(folder.path("production/billing-parked")).unwrap();
+    for command in ["init", "consume --config c.toml --until-end"] {
+        let words = format!("{command} production/orders --subscription billing");
+        folder.run(&words).fails(&["the progress says that keys are parked"]);
+    }
+    for name in ["'../a'", "''", "7", "'a', other = 1"] {
+        folder.write("c.toml", format!("controls = {{ beside_source = {name} }}"));
+        let consume = "consume staging/orders --subscription billing --config c.toml";
+        folder.run(consume).fails(&["line 1", "expected { beside_source"]);
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn a_park_log_in_another_database_gets_a_warning() {
+    let (folder, id) = (Folder::new(), fastrand::u64(..));
+    let server = std::env::var("PROCESSION_POSTGRES").unwrap();
+    let consume = format!("consume {server}?log=orders-{id} --subscription s{id} --until-end");
+    folder
+        .write("c.toml", folder.ok(&format!("init {server}?log=orders-{id} --subscription s{id}")));
+    assert!(!folder.run(&format!("{consume} --config c.toml")).err.contains("not in the source's"));
+    let other = crate::postgres::new_database();
+    let ended = folder.run(&format!("{consume} --park {other}?log=parked"));
+    assert!(
+        ended.code == Some(0) && ended.err.contains("not in the source's database"),
+        "{ended:?}"
+    );
 }
 
 #[cfg(feature = "kafka-ssl")]
@@ -82,7 +127,10 @@ fn a_topic_is_set_up_with_the_properties_of_a_java_client() {
     let refused = folder.run(&format!("init {log} reader --subscription {name}"));
     refused.fails(&["cleanup.policy=compact", "max.message.bytes=1114124"]);
     assert_eq!(refused.err.matches("\nkafka-topics.sh ").count(), 3, "{refused:?}");
+    assert_eq!(refused.err.matches("--allow-principal User:reader").count(), 3, "{refused:?}");
     check(&folder, &format!("{log} writer"), &name);
+    let refused = folder.run(&format!("init {log} reader --subscription {name}"));
+    refused.fails(&["lacks the permission Write", "\nkafka-acls.sh ", "--operation Write"]);
 
     let unfit =
         procession::KafkaLog::connect(variable("PROCESSION_KAFKA"), format!("{name}-2-parked"));

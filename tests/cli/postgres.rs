@@ -6,6 +6,11 @@ use serde_json::json;
 
 use crate::support::Folder;
 
+/// The URL of an empty database.
+pub(crate) fn new_database() -> String {
+    setup::database(0)
+}
+
 #[test]
 #[ignore = "needs scripts/postgres"]
 fn every_command_takes_a_url_and_none_prints_its_password() {

@@ -35,6 +35,7 @@ mod ordering_keys;
 mod outputs;
 mod overflow;
 mod producer;
+mod production;
 mod progress;
 mod queues;
 #[cfg(feature = "json")]

@@ -128,6 +128,8 @@ impl PostgresLog {
                 .zip(Self::of(added))
                 .is_some_and(|(a, b)| a.handle.home == b.handle.home)
         });
+        let source = self.clone();
+        let builder = builder.home("database and schema", move |log| source.is_beside(log));
         let membership = members.membership(*lease, Arc::clone(&claims));
         let history = ConsumerHistory { db: shared.db.clone(), home: home.clone(), claims };
         builder.membership(membership).with_history(Arc::new(history)).with_control_store(controls)
@@ -137,7 +139,7 @@ impl PostgresLog {
         Self { handle: Arc::clone(&self.handle), fence: Some(fence) }
     }
 
-    fn of(log: &dyn Log) -> Option<&Self> {
+    pub(crate) fn of(log: &dyn Log) -> Option<&Self> {
         log.as_any()?.downcast_ref()
     }
 

@@ -105,6 +105,10 @@ impl Db {
         &self.pool
     }
 
+    pub(crate) fn shared_pool(&self) -> Arc<PgPool> {
+        Arc::clone(&self.pool)
+    }
+
     /// Whether the application has closed the pool.
     pub(crate) fn is_closed(&self) -> bool {
         self.pool.is_closed()
@@ -225,7 +229,7 @@ impl Db {
         _ = slept.await;
     }
 
-    fn on_runtime<T: Send + 'static>(
+    pub(crate) fn on_runtime<T: Send + 'static>(
         &self,
         task: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Error>> {

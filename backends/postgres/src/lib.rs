@@ -13,6 +13,7 @@ mod log_impl;
 mod members;
 mod options;
 mod per_pool;
+mod production;
 mod schema;
 #[doc(hidden)]
 pub mod setup;

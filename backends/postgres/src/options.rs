@@ -42,7 +42,7 @@ pub struct PostgresOptions {
 }
 
 enum Source {
-    Pool(PgPool),
+    Pool(Arc<PgPool>),
     Url(Box<url::Database>),
 }
 
@@ -57,7 +57,7 @@ impl PostgresLog {
     /// Awaiting fails with [`Config`](ErrorKind::Config) for an invalid setting, with
     /// [`Version`](ErrorKind::Version) if a newer release has changed the tables, or with an error of the database.
     pub fn open(pool: &PgPool, name: impl Into<String>) -> PostgresOptions {
-        PostgresOptions::new(Ok((Source::Pool(pool.clone()), name.into())))
+        PostgresOptions::new(Ok((Source::Pool(Arc::new(pool.clone())), name.into())))
     }
 
     /// Like [`open`](Self::open), for `postgres://USER:PASSWORD@HOST/DATABASE?log=NAME`. The other parameters are those
@@ -71,6 +71,17 @@ impl PostgresLog {
     pub fn connect(url: &str) -> PostgresOptions {
         let target = url::parse(url).map(|(options, name)| (Source::Url(Box::new(options)), name));
         PostgresOptions::new(target)
+    }
+
+    /// Opens another log on this one's pool, from any executor.
+    pub(crate) async fn open_beside(
+        &self,
+        name: &str,
+        change: impl FnOnce(PostgresOptions) -> PostgresOptions + Send,
+    ) -> Result<Self, Error> {
+        let db = &self.handle.shared.db;
+        let options = PostgresOptions::new(Ok((Source::Pool(db.shared_pool()), name.to_owned())));
+        db.on_runtime(change(options).open()).await
     }
 }
 
@@ -179,7 +190,7 @@ impl PostgresOptions {
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
         let pool = match source {
-            Source::Pool(pool) => Arc::new(pool.clone()),
+            Source::Pool(pool) => Arc::clone(pool),
             Source::Url(options) => url::shared_pool(options).await?,
         };
         let db = Db::new(&pool).await?;

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::log::{Log, Position};
 use crate::sorted_map::SortedMap;
 use crate::store::Key;
-use crate::types::{Offset, Partition, Stored};
+use crate::types::{LETTER_HEADER, Offset, Partition, Stored};
 
 /// For each partition, an offset below which the subscription has no record. The default is offset 0.
 #[derive(Default)]
@@ -23,14 +23,27 @@ impl Survey {
         let mut spans = survey.spans(log).await?;
         let is_own =
             |stored: &&Stored| key_of(stored).is_some_and(|it| *it.subscription == *subscription);
+        let mut has_others = false;
         while let Some(chunks) = read_next(log, &mut spans).await? {
             for chunk in chunks {
+                has_others |= chunk
+                    .records
+                    .first()
+                    .is_some_and(|it| it.headers().get(LETTER_HEADER).is_none());
                 let first = chunk.records.iter().find(is_own);
                 survey.0.insert(chunk.partition, first.map_or(chunk.next, |it| it.offset));
                 if first.is_some() {
                     spans.remove(&chunk.partition);
                 }
             }
+        }
+        if has_others {
+            tracing::warn!(
+                subscription,
+                "the dead-letter log {:?} has other records too, and their consumers will also get this subscription's \
+                 dead letters; give `on_exhausted` a log of its own",
+                log.info().name
+            );
         }
         Ok(survey)
     }

@@ -131,10 +131,18 @@ fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
     following.signal(Signal::TERM);
     following.wait().ok();
 
+    // The pattern matches this topic too, but its records are not the subscription's input.
     let controls = KafkaLog::connect(&brokers, format!("{group}-controls"));
-    controls.create(1.try_into().unwrap(), 1).connect_blocking().unwrap();
-    folder.write("c.toml", format!("controls = 'kafka://{brokers}/{group}-controls'"));
-    folder.refuses(&format!("{pattern} --config c.toml"), 1, "the log of `controls`");
+    let controls = controls.create(1.try_into().unwrap(), 1).topic_config("retention.ms", "-1");
+    let producer = controls.connect_blocking().unwrap().producer();
+    producer.send_blocking(procession::Record::new("another subscription", "paused")).unwrap();
+    folder.write("c.toml", format!("controls = {{ beside_source = '{group}-controls' }}"));
+    send(&added);
+    let mut following = folder.start(&format!("{pattern} --config c.toml"));
+    assert!(following.line().contains(&added));
+    following.signal(Signal::TERM);
+    assert_eq!(following.wait().ok(), "");
+    assert_eq!(folder.ok(&format!("{pattern} --config c.toml --until-end")), "");
 }
 
 #[test]

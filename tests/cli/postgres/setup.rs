@@ -137,7 +137,7 @@ fn a_migration_ends_if_its_client_is_killed_and_commits_if_that_freezes() {
 }
 
 /// The URL of a new database with this many migrations. If it has any, it has the log `orders`.
-fn database(version: usize) -> String {
+pub(super) fn database(version: usize) -> String {
     let (server, name) =
         (std::env::var("PROCESSION_POSTGRES").unwrap(), format!("cli_{}", fastrand::u64(..)));
     psql(&server, &format!("CREATE DATABASE {name}"));

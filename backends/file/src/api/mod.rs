@@ -13,6 +13,7 @@ pub(crate) mod members;
 pub(crate) mod options;
 pub(crate) mod parts;
 mod pins;
+mod production;
 mod remote;
 #[cfg(unix)]
 mod shared;

@@ -165,6 +165,17 @@ fn a_read_only_file_system_is_denied_and_nothing_is_harmed() {
     assert_eq!(contents(&log, 0).len(), 1);
 }
 
+#[test]
+#[ignore = "needs permission to mount file systems"]
+fn no_park_log_is_created_outside_the_volume_of_its_source() {
+    let mount = Mount::tmpfs();
+    let log = options(mount.0.path()).open_blocking().unwrap();
+    let name = format!("billing-{}", log.info().uuid);
+    let error = block_on(log.subscribe_for_production(&*name)).unwrap_err();
+    assert!(error.to_string().contains("on another file system"), "{error}");
+    assert!(!mount.0.path().with_file_name(format!("{name}-parked")).exists());
+}
+
 /// Goal: a full disk stops only what needs room. Method: fill a real file system; append into what
 /// is preallocated, and on until rolling finds no room, while a subscription handles and commits
 /// what is stored; reopen without any room; make room.

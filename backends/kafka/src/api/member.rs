@@ -169,7 +169,9 @@ impl KafkaLog {
     }
 
     fn with_defaults(&self, builder: ConsumerBuilder, member: Member) -> ConsumerBuilder {
+        let source = self.clone();
         builder
+            .home("Kafka cluster", move |log| source.is_in_cluster(&log.info()))
             .transactions(move |logs| {
                 let topics = transactions::check(&member.0.log, logs)?;
                 member.0.written.get_or_init(|| topics);

@@ -12,8 +12,8 @@ mod offset_client;
 mod origins;
 mod partitioner;
 mod pattern;
+mod production;
 mod seat;
-mod setup;
 mod source_check;
 mod store;
 #[cfg(test)]

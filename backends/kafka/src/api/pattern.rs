@@ -43,7 +43,7 @@ impl KafkaOptions {
     /// | Is created | It is read from its first record, after a rebalance |
     /// | Is deleted | [`Warning::LogRemoved`](procession_core::Warning::LogRemoved). Its running turns are cancelled, and the other topics continue |
     /// | Is deleted and created again | It is a new log: no progress, parked record or inbox entry of the old one applies. The member drains its partitions and joins again |
-    /// | Begins with two underscores, or is a dead-letter, park or overflow topic of this consumer | It never matches |
+    /// | Begins with two underscores, or is a dead-letter, park, controls or overflow topic of this consumer | It never matches |
     /// | Holds only the dead letters of other subscriptions | None of them runs, and it is removed with a warning |
     ///
     /// # Ordering

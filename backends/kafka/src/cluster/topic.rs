@@ -11,26 +11,39 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::client::{MetadataClient, request_timeout, sleep_before_retry};
 use crate::config::KafkaOptions;
 use crate::native::{
-    TopicId, controller, create_partitions, create_topic, topic_config, topic_ids,
+    Property, TopicId, controller, create_partitions, create_topic, topic_config, topic_ids,
 };
 use crate::support::errors::{error, kind_of};
 use crate::support::time_left;
 
 /// The properties of a topic, by Kafka's names.
-#[derive(Debug)]
-pub(crate) struct TopicConfig(pub(crate) HashMap<String, String>);
+#[derive(Debug, Default)]
+pub(crate) struct TopicConfig(pub(crate) HashMap<String, Property>);
 
 impl TopicConfig {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|it| &*it.value)
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<i64> {
+        self.get(name)?.parse().ok()
+    }
+
+    /// Whether the topic sets the property itself.
+    pub(crate) fn overrides(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|it| it.is_override)
+    }
+
     /// The largest batch that the topic accepts, after compression.
     pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
-        self.0.get("max.message.bytes")?.parse().ok()
+        self.get("max.message.bytes")?.parse().ok()
     }
 
     pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
-        let policies = self.0.get("cleanup.policy").map_or("delete", String::as_str);
+        let policies = self.get("cleanup.policy").unwrap_or("delete");
         // Both -1 and `Long.MAX_VALUE` are used for "unlimited".
         let limit = |name: &str| {
-            let value = self.0.get(name)?.parse::<i64>().ok()?;
+            let value = self.number(name)?;
             u64::try_from(value).ok().filter(|_| value < i64::MAX)
         };
         let mut policy = CleanupPolicy::default();

@@ -5,6 +5,7 @@ use std::ffi::CString;
 use std::ptr;
 use std::time::Duration;
 
+use rdkafka::bindings::rd_kafka_ConfigSource_t::RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG;
 use rdkafka::bindings::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
 use rdkafka::bindings::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY;
 use rdkafka::bindings::{
@@ -98,12 +99,20 @@ pub(crate) fn create_partitions(
     }
 }
 
+/// The value of a topic's property.
+#[derive(Debug)]
+pub(crate) struct Property {
+    pub(crate) value: String,
+    /// It is set on the topic, and not inherited from the broker.
+    pub(crate) is_override: bool,
+}
+
 /// The properties of a topic, including those inherited from the broker.
 pub(crate) fn topic_config(
     client: &Consumer,
     name: &str,
     within: Duration,
-) -> Result<HashMap<String, String>, Failure> {
+) -> Result<HashMap<String, Property>, Failure> {
     let (name, mut count) = (terminate(name)?, 0);
     // SAFETY: the calls copy their arguments, and `topic` is destroyed once. The event answers this request and
     // owns its result.
@@ -124,7 +133,10 @@ pub(crate) fn topic_config(
         let entries = bindings::rd_kafka_ConfigResource_configs(topic, &mut count);
         let entries = array(entries, count).iter().map(|entry| {
             let name = text(bindings::rd_kafka_ConfigEntry_name(*entry));
-            (name, text(bindings::rd_kafka_ConfigEntry_value(*entry)))
+            let value = text(bindings::rd_kafka_ConfigEntry_value(*entry));
+            let is_override = code::rd_kafka_ConfigEntry_source(*entry)
+                == RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG as i32;
+            (name, Property { value, is_override })
         });
         Ok(entries.collect())
     }

@@ -7,9 +7,10 @@
 use std::ffi::{c_char, c_int, c_void};
 
 use rdkafka::bindings::{
-    rd_kafka_ConfigResource_t, rd_kafka_error_destroy, rd_kafka_error_t, rd_kafka_event_t,
-    rd_kafka_group_list, rd_kafka_metadata as Metadata, rd_kafka_queue_t, rd_kafka_resp_err_t,
-    rd_kafka_t, rd_kafka_topic_partition_list_t as List, rd_kafka_topic_result_t, rd_kafka_topic_t,
+    rd_kafka_ConfigEntry_t, rd_kafka_ConfigResource_t, rd_kafka_error_destroy, rd_kafka_error_t,
+    rd_kafka_event_t, rd_kafka_group_list, rd_kafka_metadata as Metadata, rd_kafka_queue_t,
+    rd_kafka_resp_err_t, rd_kafka_t, rd_kafka_topic_partition_list_t as List,
+    rd_kafka_topic_result_t, rd_kafka_topic_t,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -55,6 +56,8 @@ unsafe extern "C" {
     pub(super) fn rd_kafka_ConfigResource_error(
         resource: *const rd_kafka_ConfigResource_t,
     ) -> RawCode;
+    /// Not an error code, but it also comes from a broker.
+    pub(super) fn rd_kafka_ConfigEntry_source(entry: *const rd_kafka_ConfigEntry_t) -> c_int;
     pub(super) fn rd_kafka_fatal_error(
         client: *mut rd_kafka_t,
         reason: *mut c_char,

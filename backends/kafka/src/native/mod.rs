@@ -26,7 +26,7 @@ mod throttle;
 mod topics;
 mod transactions;
 
-pub(crate) use admin::{create_partitions, create_topic, topic_config};
+pub(crate) use admin::{Property, create_partitions, create_topic, topic_config};
 pub(crate) use assignments::{GroupMember, assigned_partitions, group_members};
 pub(crate) use client::{Metadata, controller};
 pub(crate) use consumer::Consumer;
@@ -37,5 +37,5 @@ pub(crate) use member::{GroupClient, MemberInfo};
 pub(crate) use message::Message;
 pub(crate) use producer::{DeliveryReport, Outgoing, Producer};
 pub(crate) use queue::Queue;
-pub(crate) use topics::{TopicId, may_describe_cluster, topic_ids};
+pub(crate) use topics::{TopicId, denied_operations, may_describe_cluster, topic_ids};
 pub(crate) use transactions::{CallError, GroupMetadata};

@@ -27,6 +27,43 @@ pub(crate) fn topic_ids<C: ClientContext>(
     names: &[&str],
     within: Duration,
 ) -> Result<HashMap<String, Option<TopicId>>, Code> {
+    described_ids(&describe_topics(client, names, false, within)?)
+}
+
+/// Which of Read and Write the user lacks on a topic. Empty if the broker does not say.
+pub(crate) fn denied_operations<C: ClientContext>(
+    client: &Client<C>,
+    name: &str,
+    within: Duration,
+) -> Result<Vec<&'static str>, Code> {
+    use bindings::rd_kafka_AclOperation_t::{
+        RD_KAFKA_ACL_OPERATION_READ, RD_KAFKA_ACL_OPERATION_WRITE,
+    };
+    let (event, mut count) = (describe_topics(client, &[name], true, within)?, 0);
+    // SAFETY: the event is alive and owns its result. Operations are read as integers, like error codes.
+    let allowed = unsafe {
+        let answer = bindings::rd_kafka_event_DescribeTopics_result(event.0.as_ptr());
+        if answer.is_null() {
+            return Err(Code::Fail);
+        }
+        let topics = bindings::rd_kafka_DescribeTopics_result_topics(answer, &mut count);
+        let topic = *array(topics, count).first().ok_or(Code::Fail)?;
+        let first = bindings::rd_kafka_TopicDescription_authorized_operations(topic, &mut count);
+        if first.is_null() { Vec::new() } else { array(first.cast::<u32>(), count).to_vec() }
+    };
+    // A user who gets an answer may at least describe the topic, so an empty list says nothing.
+    let needed = [("Read", RD_KAFKA_ACL_OPERATION_READ), ("Write", RD_KAFKA_ACL_OPERATION_WRITE)];
+    let denied =
+        needed.into_iter().filter(|it| !allowed.is_empty() && !allowed.contains(&(it.1 as u32)));
+    Ok(denied.map(|(name, _)| name).collect())
+}
+
+fn describe_topics<C: ClientContext>(
+    client: &Client<C>,
+    names: &[&str],
+    with_operations: bool,
+    within: Duration,
+) -> Result<Event, Code> {
     let deadline = Instant::now() + within;
     let broker = responding_broker(client, names.first().copied(), within)?;
     let within = time_left(deadline);
@@ -37,12 +74,15 @@ pub(crate) fn topic_ids<C: ClientContext>(
     // SAFETY: the calls copy their arguments, and `topics` is destroyed once.
     send_request(client, &queue, operation, within, |client, options, queue| unsafe {
         bindings::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
+        if with_operations {
+            bindings::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+        }
         let topics =
             bindings::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), names.len());
         bindings::rd_kafka_DescribeTopics(client, topics, options, queue);
         bindings::rd_kafka_TopicCollection_destroy(topics);
     });
-    described_ids(&response(&queue, within)?)
+    response(&queue, within)
 }
 
 /// Whether the user has the Describe permission on the cluster. `topic` is any that it may describe.

@@ -22,6 +22,7 @@ mod own_store;
 mod park_topics;
 mod patterns;
 mod paused;
+mod production;
 mod proxy;
 mod seeks;
 mod shutdown;

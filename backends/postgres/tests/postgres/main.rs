@@ -17,6 +17,7 @@ mod locks;
 mod members;
 mod migrating;
 mod outputs;
+mod production;
 mod restores;
 mod retention;
 mod schema;

@@ -8,6 +8,7 @@ mod following;
 mod outputs;
 mod overflow;
 mod pins;
+mod production;
 mod selection;
 #[cfg(feature = "serde")]
 mod settings;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use self::following::Following;
 use self::outputs::OpenTransactions;
+use self::production::Home;
 use crate::AbsentKey;
 use crate::consumer::config::{Announce, CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::report::Warning;
@@ -44,7 +46,8 @@ type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 /// [tenants](#tenants), [outputs](#outputs), [skipping records](#skipping-records),
 /// [callbacks and diagnostics](#callbacks-and-diagnostics), and [building and running](#building-and-running).
 ///
-/// Every setting has a default:
+/// Every setting has a default. A log's `subscribe_for_production` starts with safer ones than its `subscribe`, which
+/// has these:
 ///
 /// | Setting | Default | At the limit |
 /// |---|---|---|
@@ -85,6 +88,7 @@ pub struct ConsumerBuilder {
     executor: Option<Box<dyn GroupExecutor>>,
     progress_overflow: Option<Arc<dyn Log>>,
     control_log: Option<Arc<dyn Log>>,
+    home: Option<Home>,
     following: Option<Following>,
     transactions: Option<OpenTransactions>,
     pub(super) options: Options,
@@ -123,6 +127,7 @@ impl ConsumerBuilder {
             executor: None,
             progress_overflow: None,
             control_log: None,
+            home: None,
             options: Options::default(),
         }
     }
@@ -647,8 +652,13 @@ impl ConsumerBuilder {
 
     /// Sets how records without a key are handled. The default, [`AbsentKey::Reject`], stops the
     /// consumer at the first one; with an [`ordering_key`](Self::ordering_key), it fails that record by policy.
+    ///
+    /// After `subscribe_for_production`, such records run in order within each partition instead. With an
+    /// [`ordering_header`](Self::ordering_header) they fail by policy, and with any other `ordering_key` they stop the
+    /// consumer, because a tombstone would otherwise lose its order with the updates of its entity.
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.options.absent_key = policy;
+        self.options.chooses_absent_key = false;
         self
     }
 
@@ -659,7 +669,7 @@ impl ConsumerBuilder {
     /// producers must send an entity's records to one partition. If a resize spreads them over several, the consumer
     /// stops with [`Config`](crate::ErrorKind::Config); see [`allow_split_groups`](Self::allow_split_groups).
     ///
-    /// [`Turn::group`](crate::Turn::group), [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
+    /// [`Turn::key`](crate::Turn::key), [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
     /// the ordering key. [`Stored::original`](crate::Stored::original) returns the record with its own key.
     /// [`Turn::sequence`](crate::Turn::sequence) still counts per record key.
     ///
@@ -714,6 +724,7 @@ impl ConsumerBuilder {
         extract: impl Fn(&Record) -> Option<GroupKey> + Send + Sync + 'static,
     ) -> Self {
         self.options.extractor = Some(KeyExtractor::new(name.into(), Arc::new(extract)));
+        self.options.orders_by_header = false;
         self
     }
 
@@ -733,10 +744,12 @@ impl ConsumerBuilder {
     /// [`ordering_key`](Self::ordering_key) named `header:` followed by `header`.
     pub fn ordering_header(self, header: impl Into<String>) -> Self {
         let header = header.into();
-        self.ordering_key(format!("header:{header}"), move |record| {
+        let mut builder = self.ordering_key(format!("header:{header}"), move |record| {
             let headers = record.headers();
             Some(headers.encoded().slice_ref(headers.get(&header)?).into())
-        })
+        });
+        builder.options.orders_by_header = true;
+        builder
     }
 
     /// Keeps running if the records of an [`ordering_key`](Self::ordering_key) are in several partitions after a
@@ -749,6 +762,8 @@ impl ConsumerBuilder {
     ///
     /// The check remembers at least 32,768 keys. It can miss a split whose records are further apart, or one in a much
     /// busier partition that it has not read yet. It also applies to a Kafka topic with `growth_barrier`.
+    ///
+    /// This option also turns off [`Warning::GroupSplit`](crate::Warning::GroupSplit), with or without an `ordering_key`.
     pub const fn allow_split_groups(mut self) -> Self {
         self.options.allows_split_groups = true;
         self

@@ -25,6 +25,7 @@ impl ConsumerBuilder {
     /// of the partition has run then, so the record can still run in order under other settings.
     pub const fn reject_unkeyed(mut self) -> Self {
         self.options.rejects_unkeyed = true;
+        self.options.chooses_absent_key = false;
         self
     }
 

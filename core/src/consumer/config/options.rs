@@ -84,7 +84,13 @@ pub(crate) struct Options {
     pub(crate) workers: Option<usize>,
     pub(crate) classify: Option<Arc<Classify>>,
     pub(crate) absent_key: AbsentKey,
+    /// The build sets `absent_key` and `rejects_unkeyed` to suit the ordering key.
+    pub(crate) chooses_absent_key: bool,
+    /// The builder came from `subscribe_for_production`.
+    pub(crate) is_production: bool,
     pub(crate) extractor: Option<KeyExtractor>,
+    /// The extractor is that of `ordering_header`.
+    pub(crate) orders_by_header: bool,
     pub(crate) allows_split_groups: bool,
     pub(crate) tenant: Option<TenantRule>,
     /// See `ConsumerBuilder::trust_function_names`.
@@ -122,8 +128,8 @@ pub(crate) struct Options {
     pub(crate) until_end: bool,
     /// The membership may add and remove source logs.
     pub(crate) adds_logs: bool,
-    /// With `adds_logs`, the log that was given to `progress_overflow`.
-    pub(crate) overflow_log: Option<Arc<dyn Log>>,
+    /// With `adds_logs`, the logs that were given to `progress_overflow` and `controls`.
+    pub(crate) own_logs: Vec<Arc<dyn Log>>,
     pub(crate) traces_keys: bool,
     pub(crate) seed: Option<u64>,
     /// Accepts the loss of held groups; see `ConsumerBuilder::abandon_letters`.
@@ -158,7 +164,10 @@ impl Default for Options {
             workers: None,
             classify: None,
             absent_key: AbsentKey::Reject,
+            chooses_absent_key: false,
+            is_production: false,
             extractor: None,
+            orders_by_header: false,
             allows_split_groups: false,
             tenant: None,
             trusts_names: false,
@@ -189,7 +198,7 @@ impl Default for Options {
             turn_timeout: None,
             until_end: false,
             adds_logs: false,
-            overflow_log: None,
+            own_logs: Vec::new(),
             traces_keys: false,
             seed: None,
             abandons_letters: false,
@@ -260,15 +269,13 @@ impl Options {
         self.progress_overflow.as_ref().is_some_and(|overflow| !overflow.fits(progress))
     }
 
-    /// Whether `log` is an output, dead-letter, park or overflow log of this consumer, or has replaced one under its name.
+    /// Whether `log` is an output, dead-letter, park, controls or overflow log of this consumer, or has replaced one
+    /// under its name.
     pub(crate) fn writes_to(&self, log: &dyn Log) -> bool {
         // The identity without a topic id is the same for all topics of one name.
         let name = |log: &dyn Log| log.former_uuid().unwrap_or_else(|| log.info().uuid);
         let own = self.policies.logs();
-        own.iter()
-            .chain(&self.overflow_log)
-            .chain(&self.outputs)
-            .any(|own| name(&**own) == name(log))
+        own.iter().chain(&self.own_logs).chain(&self.outputs).any(|own| name(&**own) == name(log))
     }
 
     /// The logs that commits may write: the outputs, then the dead-letter logs. None without outputs.
@@ -312,7 +319,12 @@ impl Options {
                 );
             }
             if kind.holds() && self.order != Order::PerGroup {
-                let hint = "cascading, parking and `park_when_full` hold keys; use the dead-letter policy, or";
+                let hint = if self.is_production {
+                    "`subscribe_for_production` parks keys, which this order does not allow; also set another policy \
+                     with `on_exhausted`, such as `Policy::dead_letter`, or use"
+                } else {
+                    "cascading, parking and `park_when_full` hold keys; use the dead-letter policy, or"
+                };
                 return Err(self.refusal(name, hint).with_remedy(Remedy::OrderPerKey));
             }
         }

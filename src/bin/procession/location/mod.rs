@@ -23,7 +23,7 @@ pub(crate) use procession::location::Location;
 pub(crate) use self::kafka::options as kafka_options;
 pub(crate) use self::open::{IfMissing, Readable, migrate_if_unreadable, open_for_writing};
 pub(crate) use self::properties::{ClientArgs, sets_secret};
-pub(crate) use self::related::{beside, split_topics, with_login_of};
+pub(crate) use self::related::{beside, beside_source, split_topics, with_login_of};
 use crate::error::CliError;
 
 /// For clap's `value_parser`.

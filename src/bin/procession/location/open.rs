@@ -77,7 +77,7 @@ pub(crate) async fn open_for_writing(
     match location {
         Location::File(path) => {
             let options = file_options(path, missing).await?;
-            share(options).await.map(AnyLog::File).map_err(|e| match e.kind() {
+            options.share_if_possible().await.map(AnyLog::File).map_err(|e| match e.kind() {
                 ErrorKind::Locked => format!("{e}\n{if_locked}").into(),
                 _ => e.into(),
             })
@@ -129,16 +129,6 @@ pub(crate) async fn migrate_if_unreadable(location: &Location) -> Result<(), Cli
         PostgresLog::connect(&url.0).must_exist().await?;
     }
     Ok(())
-}
-
-/// Where there are no sockets, it takes the lock.
-async fn share(options: OpenOptions) -> Result<FileLog, Error> {
-    #[cfg(unix)]
-    match options.clone().shared().await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => {}
-        shared => return shared,
-    }
-    options.await
 }
 
 /// The options for writing a file log. Fails if it is missing and must not be created.

@@ -22,6 +22,17 @@ pub(crate) fn beside(log: &Location, name: &str) -> Location {
     }
 }
 
+/// Like [`beside`], but a file log's is in the parent folder of `source`, as for `subscribe_for_production`.
+pub(crate) fn beside_source(source: &Location, name: &str) -> Location {
+    match source {
+        Location::File(path) => {
+            let path = path.canonicalize().unwrap_or_else(|_| path.clone());
+            Location::File(path.with_file_name(name))
+        }
+        _ => beside(source, name),
+    }
+}
+
 /// One location for each topic of a list, sorted.
 pub(crate) fn split_topics(log: &Location) -> Vec<Location> {
     let Location::Kafka { topic, .. } = log else { return vec![log.clone()] };

@@ -87,11 +87,7 @@ pub(crate) fn escaped(text: &str) -> String {
 
 /// A word that is safe to print, and to paste into a POSIX shell.
 pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", escaped(word).replace('\'', "'\\''")),
-    }
+    procession_core::production::shell_word(&escaped(word))
 }
 
 /// `hex:` and two digits per byte.

@@ -256,6 +256,17 @@ impl OpenOptions {
         Ok(())
     }
 
+    /// Raises the size limits so that a record of this size fits.
+    pub(crate) fn with_room_for(mut self, record_bytes: usize) -> Self {
+        if record_bytes > self.record_bytes_max {
+            let largest = record_bytes.saturating_add(FRAME_HEADER + BATCH_HEADER);
+            self.record_bytes_max = record_bytes;
+            self.round_bytes_max = self.round_bytes_max.max(largest);
+            self.segment_bytes = self.segment_bytes.max(2 * largest as u64 + (1 << 20));
+        }
+        self
+    }
+
     /// The effective write limit: two writes and a mark must fit into a segment.
     fn round_bytes(&self, partitions: usize) -> usize {
         let header = SegmentHeader::size(partitions) as u64;

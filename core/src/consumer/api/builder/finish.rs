@@ -29,6 +29,7 @@ impl ConsumerBuilder {
     /// [`Config`](crate::ErrorKind::Config) if a setting is invalid or conflicts with another.
     pub fn build(mut self) -> Result<Consumer, Error> {
         self.resolve_following()?;
+        self.resolve_production();
         self.options.check(&self.subscription)?;
         if self.executor.is_some() && self.options.shapes_chains() {
             return Err(self.options.refusal(
@@ -58,6 +59,7 @@ impl ConsumerBuilder {
         let bytes_max = self.options.progress_bytes_max;
         self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
         self.check_outputs()?;
+        self.warn_of_own_logs();
         self.resolve_controls()?;
         self.resolve_overflow()?;
         if self.executor.is_none() {

@@ -14,7 +14,7 @@ impl ConsumerBuilder {
     /// Creates a builder for a subscription whose `membership` calls [`Inlet::add_log`](crate::Inlet::add_log) and
     /// [`Inlet::remove_log`](crate::Inlet::remove_log), such as one on a pattern of topics. For backends.
     ///
-    /// It starts with `logs`, which may be empty, except for its own dead-letter, park and overflow logs.
+    /// It starts with `logs`, which may be empty, except for its own dead-letter, park, controls and overflow logs.
     /// [`build`](Self::build) refuses [`log`](Self::log), [`membership`](Self::membership),
     /// [`until_end`](Self::until_end), [`global_order`](Self::global_order) and any [`start`](Self::start) but
     /// [`Start::Earliest`].
@@ -48,7 +48,8 @@ impl ConsumerBuilder {
         } else {
             self.options.adds_logs = true;
             // The overflow log is named here even if the store needs none.
-            self.options.overflow_log.clone_from(&self.progress_overflow);
+            self.options.own_logs =
+                self.progress_overflow.iter().chain(&self.control_log).cloned().collect();
             logs.retain(|log| !self.options.writes_to(&**log));
             self.subscription.logs = logs;
             return Ok(());

@@ -10,16 +10,15 @@ use serde::{Deserialize, Deserializer};
 use toml::Spanned;
 use toml::de::DeTable;
 
+use super::log_name::LogName;
 use crate::error::CliError;
 use crate::key_format::KeyFormat;
-use crate::location::Location;
 use crate::text_file;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The keys of [`Config`] that `ConsumerSettings` must not get. The handlers apply `turn_timeout` themselves, to end a
 /// command and to send the deadline of a request.
-const OWN_KEYS: [&str; 21] = [
-    "absent_key",
+const OWN_KEYS: [&str; 20] = [
     "allow_split_groups",
     "concurrency",
     "controls",
@@ -56,8 +55,8 @@ pub(super) struct Config {
     pub(super) turn_timeout: Option<Duration>,
     pub(super) on_exhausted: Option<PolicyName>,
     pub(super) on_permanent: Option<PolicyName>,
-    pub(super) controls: Option<Location>,
-    pub(super) progress_overflow: Option<Location>,
+    pub(super) controls: Option<LogName>,
+    pub(super) progress_overflow: Option<LogName>,
     #[serde(deserialize_with = "name")]
     pub(super) ordering_header: Option<String>,
     #[serde(deserialize_with = "name")]
@@ -72,10 +71,12 @@ pub(super) struct Config {
     #[serde(deserialize_with = "pointer")]
     pub(super) ordering_payload: Option<KeyFormat>,
     pub(super) order: OrderName,
-    pub(super) absent_key: Option<AbsentKeyName>,
+    /// Whether the file sets `absent_key = "fail"`.
+    #[serde(skip)]
+    pub(super) fails_absent_keys: bool,
     pub(super) allow_split_groups: bool,
     pub(super) keep_newest: bool,
-    pub(super) park_when_full: Option<Location>,
+    pub(super) park_when_full: Option<LogName>,
     pub(super) progress_bytes_max: Option<usize>,
 }
 
@@ -87,28 +88,19 @@ pub(super) enum OrderName {
     Partition,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum AbsentKeyName {
-    Serial,
-    Spread,
-    Stop,
-    Fail,
-}
-
 /// A `Policy` whose log is not open yet.
 #[derive(Clone, Debug)]
 pub(super) enum PolicyName {
     Stop,
     Block,
     Skip,
-    Park(Location),
-    Cascade(Location),
-    DeadLetter(Location),
+    Park(LogName),
+    Cascade(LogName),
+    DeadLetter(LogName),
 }
 
 impl PolicyName {
-    pub(super) const fn park_log(&self) -> Option<&Location> {
+    pub(super) const fn park_log(&self) -> Option<&LogName> {
         match self {
             Self::Park(log) => Some(log),
             _ => None,
@@ -123,8 +115,8 @@ impl Config {
         Self::parse(&text).map_err(|error| failed(describe(&error, &text)).into())
     }
 
-    /// The logs of its policies and its progress.
-    pub(super) fn written_logs(&self) -> impl Iterator<Item = &Location> {
+    /// The logs of its policies, its controls and its progress.
+    pub(super) fn written_logs(&self) -> impl Iterator<Item = &LogName> {
         let letters =
             self.on_exhausted.iter().chain(&self.on_permanent).filter_map(|it| match it {
                 PolicyName::Park(log) | PolicyName::Cascade(log) | PolicyName::DeadLetter(log) => {
@@ -132,7 +124,7 @@ impl Config {
                 }
                 PolicyName::Stop | PolicyName::Block | PolicyName::Skip => None,
             });
-        letters.chain(&self.park_when_full).chain(&self.progress_overflow)
+        letters.chain(&self.park_when_full).chain(&self.controls).chain(&self.progress_overflow)
     }
 
     /// Splits the parsed table, because `#[serde(flatten)]` loses both the line numbers and the unknown keys.
@@ -152,8 +144,10 @@ impl Config {
             return Err(toml::de::Error::custom(format!("`{key}` needs `tenant_separator`")));
         }
         let has_start = library.contains_key("start");
+        let fails_absent_keys =
+            library.get("absent_key").is_some_and(|it| it.get_ref().as_str() == Some("fail"));
         let settings = ConsumerSettings::deserialize(from(library))?;
-        Ok(Self { settings, has_start, ..Self::deserialize(from(own))? })
+        Ok(Self { settings, has_start, fails_absent_keys, ..Self::deserialize(from(own))? })
     }
 }
 
@@ -191,7 +185,7 @@ impl<'de> Deserialize<'de> for PolicyName {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(from)?;
         let entry = value.as_object().filter(|it| it.len() == 1).and_then(|it| it.iter().next());
-        let log = |log| Location::deserialize(log).map_err(D::Error::custom);
+        let log = |log| LogName::deserialize(log).map_err(D::Error::custom);
         match (value.as_str(), entry.map(|(name, log)| (name.as_str(), log))) {
             (Some("stop"), _) => Ok(Self::Stop),
             (Some("block"), _) => Ok(Self::Block),

@@ -3,9 +3,9 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use procession::{AbsentKey, ConsumerBuilder, Control, Error, GroupKey, Handle, Order};
+use procession::{ConsumerBuilder, Control, Error, GroupKey, Handle, Order};
 
-use super::config::{AbsentKeyName, Config, OrderName, tenant_of};
+use super::config::{Config, OrderName, tenant_of};
 use crate::key_format::KeyFormat;
 use crate::output::{names, note};
 
@@ -25,7 +25,7 @@ pub(super) fn check(config: &Config) -> Result<(), &'static str> {
         Err(
             "the keys of `ordering_key` and `ordering_payload` are text already; remove the key format",
         )
-    } else if count == 0 && config.absent_key == Some(AbsentKeyName::Fail) {
+    } else if count == 0 && config.fails_absent_keys {
         Err("`absent_key = \"fail\"` needs `ordering_key`, `ordering_payload` or `ordering_header`")
     } else if config.keep_newest && config.order == OrderName::Partition {
         Err("`keep_newest` needs `order = \"key\"`")
@@ -48,12 +48,6 @@ pub(super) fn apply(mut builder: ConsumerBuilder, config: &Config) -> ConsumerBu
             format.decode(record.payload()?).map(GroupKey::from)
         });
     }
-    builder = match absent_key(config) {
-        AbsentKeyName::Stop => builder.reject_unkeyed(),
-        AbsentKeyName::Fail => builder,
-        AbsentKeyName::Serial => builder.absent_key(AbsentKey::Serial),
-        AbsentKeyName::Spread => builder.absent_key(AbsentKey::Spread),
-    };
     builder = match config.order {
         OrderName::Key => builder,
         OrderName::Partition => builder.order(Order::PerPartition),
@@ -134,17 +128,6 @@ fn slot_of(tenant: &GroupKey) -> (&'static AtomicU64, u64) {
     let mut hasher = DefaultHasher::new();
     tenant.hash(&mut hasher);
     (&TENANTS[hasher.finish() as usize % TENANTS.len()], hasher.finish())
-}
-
-fn absent_key(config: &Config) -> AbsentKeyName {
-    match config.absent_key {
-        Some(name) => name,
-        None if config.order == OrderName::Partition => AbsentKeyName::Serial,
-        None if config.ordering_header.is_some() => AbsentKeyName::Fail,
-        // A tombstone or a truncate would lose its order with the updates of its entity.
-        None if orders_by_text(config) => AbsentKeyName::Stop,
-        None => AbsentKeyName::Serial,
-    }
 }
 
 const fn orders_by_text(config: &Config) -> bool {

@@ -1,14 +1,14 @@
 //! Opens and closes the logs of a consumer: its sources, and those that its settings name.
 
 use procession::{AnyLog, ConsumerBuilder, Error, FileLog, Policy};
+use procession_core::production::{Setup, holds_letters};
 
 use super::args::Args;
 use super::config::{Config, PolicyName};
+use super::log_name::LogName;
 use super::sources;
-use crate::commands::letters;
 use crate::error::CliError;
 use crate::location::{IfMissing, Location, open_for_writing, with_login_of};
-use crate::output::note;
 
 pub(super) struct Logs<'a> {
     args: &'a Args,
@@ -61,13 +61,17 @@ impl<'a> Logs<'a> {
     /// Opens a park or dead-letter log.
     pub(super) async fn letters(
         &mut self,
-        location: &Location,
+        log: &LogName,
         verb: &str,
         setting: &str,
     ) -> Result<AnyLog, CliError> {
+        let location = &log.locate(&self.args.log.location);
+        if let LogName::BesideSource(name) = log {
+            self.set_up(name, location).await?;
+        }
         if self.sources.iter().all(|(source, _)| source != location) {
             let log = self.other(location, setting).await?;
-            if letters::holds_letters(&log).await? {
+            if holds_letters(&log).await? {
                 return Ok(log);
             }
         }
@@ -75,6 +79,26 @@ impl<'a> Logs<'a> {
             "cannot {verb} in {location}: it is a log of other records; pass a new log to {setting}"
         )
         .into())
+    }
+
+    /// Opens or creates a park log beside a file or PostgreSQL source, with the checks of `init`.
+    async fn set_up(&mut self, name: &str, location: &Location) -> Result<(), Error> {
+        if self.args.skip_corruption || self.others.iter().any(|(open, _)| open == location) {
+            return Ok(());
+        }
+        let mut setup = Setup::new(&*self.args.subscription)?;
+        let log = match self.sources.first() {
+            Some((_, AnyLog::File(source))) => {
+                source.park_log(name, &mut setup).await?.map(AnyLog::from)
+            }
+            #[cfg(feature = "postgres")]
+            Some((_, AnyLog::Postgres(source))) => {
+                source.park_log(name, &mut setup).await?.map(AnyLog::from)
+            }
+            _ => return Ok(()),
+        };
+        self.others.push((location.clone(), setup.finish(log)?));
+        Ok(())
     }
 
     /// Creates the log if it is missing, unless it is a topic.
@@ -90,12 +114,6 @@ impl<'a> Logs<'a> {
         }
         let if_locked = format!("Stop that process first, or pass another log to {setting}.");
         let source = &self.args.log.location;
-        if matches!(location, Location::File(_)) && !matches!(source, Location::File(_)) {
-            note(&format!(
-                "{setting} names the local folder {location}, which a replica on another host or in a new container \
-                 cannot reach; use a log on the source's server, which `procession init` creates"
-            ));
-        }
         let log =
             open(self.args, &with_login_of(source, location), IfMissing::Create(None), &if_locked)
                 .await?;

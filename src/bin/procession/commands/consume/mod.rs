@@ -6,6 +6,7 @@ mod config;
 mod exec;
 mod http;
 mod keys;
+mod log_name;
 mod logs;
 mod pipe;
 mod processes;
@@ -24,6 +25,7 @@ pub(crate) use self::args::Args;
 use self::config::{Config, PolicyName};
 use self::exec::Commands;
 use self::http::{EventSettings, HttpSettings, Push};
+use self::log_name::LogName;
 use self::logs::Logs;
 use self::pipe::Printer;
 use self::verdict::{Halt, Verdict};
@@ -42,7 +44,8 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
     let mut config = args.config.as_deref().map(Config::read).transpose()?.unwrap_or_default();
     config.turn_timeout = args.timeout.or(config.turn_timeout);
     config.concurrency = args.concurrency.or(config.concurrency);
-    config.on_exhausted = args.park.clone().map(PolicyName::Park).or(config.on_exhausted);
+    config.on_exhausted =
+        args.park.clone().map(LogName::At).map(PolicyName::Park).or(config.on_exhausted);
     let client = &mut args.log.client;
     client.starts_at_earliest = !config.has_start;
     client.progress_bytes_max = client.progress_bytes_max.or(config.progress_bytes_max);
@@ -90,6 +93,7 @@ async fn consume(
     let mut builder = logs.subscribe().await?;
     if let Some(push) = &push {
         builder = settings::for_http(builder, config).runtime(push.runtime());
+        crate::open_files::check_limit(push.requests(concurrency));
         // `Bulk` has its own default.
         if config.concurrency.is_some() || !push.sends_batches() {
             builder = builder.concurrency(concurrency);
@@ -156,7 +160,7 @@ async fn consume(
             let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
             Err(format!("{e}{cause}{}", keys::advice_for_stop(config)).into())
         }
-        (Ok(summary), None) => report(&summary, interrupted, config),
+        (Ok(summary), None) => report(&summary, interrupted, config, &args.log.location),
     }
 }
 
@@ -214,13 +218,18 @@ fn print(turn: &Turn, printer: &Printer) -> Verdict {
 }
 
 /// Reports records that were not handled.
-fn report(summary: &Summary, interrupted: usize, config: &Config) -> Result<(), CliError> {
+fn report(
+    summary: &Summary,
+    interrupted: usize,
+    config: &Config,
+    source: &Location,
+) -> Result<(), CliError> {
     let policies = [&config.on_exhausted, &config.on_permanent];
     if summary.records_parked > 0
         && let Some(park) = policies.into_iter().flatten().find_map(PolicyName::park_log)
     {
         let parked = summary.records_parked;
-        let park = shell_word(&park.to_string());
+        let park = shell_word(&park.locate(source).to_string());
         note(&format!(
             "records parked: {parked}; `procession parked list --log {park}` shows those that remain"
         ));

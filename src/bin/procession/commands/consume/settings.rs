@@ -7,6 +7,7 @@ use super::args::Args;
 use super::config::Config;
 use super::http::epochs::ClockFence;
 use super::keys;
+use super::log_name::LogName;
 use super::logs::Logs;
 use crate::error::CliError;
 
@@ -29,7 +30,7 @@ pub(super) async fn apply(
     config: &Config,
     logs: &mut Logs<'_>,
 ) -> Result<ConsumerBuilder, CliError> {
-    let mut builder = builder.settings(&config.settings);
+    let mut builder = builder.choose_absent_key().settings(&config.settings);
     if let Some(name) = &config.on_exhausted {
         let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
         builder = builder.on_exhausted(logs.policy(name, setting).await?);
@@ -40,14 +41,17 @@ pub(super) async fn apply(
             .on_exhausted_of(Class::Permanent, policy.clone())
             .on_exhausted_of(Class::Corrupt, policy);
     }
-    if let Some(location) = &config.progress_overflow {
-        builder = builder.progress_overflow(logs.other(location, "`progress_overflow`").await?);
+    let source = &args.log.location;
+    let is_needed = |log: &&LogName| !log.is_beside_file_or_database(source);
+    if let Some(log) = config.progress_overflow.as_ref().filter(is_needed) {
+        let log = logs.other(&log.locate(source), "`progress_overflow`").await?;
+        builder = builder.progress_overflow(log);
     }
-    if let Some(location) = &config.controls {
-        builder = builder.controls(logs.other(location, "`controls`").await?);
+    if let Some(log) = config.controls.as_ref().filter(is_needed) {
+        builder = builder.controls(logs.other(&log.locate(source), "`controls`").await?);
     }
-    if let Some(location) = &config.park_when_full {
-        builder = builder.park_when_full(logs.letters(location, "park", "`park_when_full`").await?);
+    if let Some(log) = &config.park_when_full {
+        builder = builder.park_when_full(logs.letters(log, "park", "`park_when_full`").await?);
     }
     Ok(with_options(keys::apply(builder, config), args))
 }

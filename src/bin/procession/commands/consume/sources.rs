@@ -4,6 +4,7 @@ use procession::{ConsumerBuilder, Handle};
 
 use super::args::Args;
 use super::config::Config;
+use super::log_name::LogName;
 use crate::error::CliError;
 use crate::location::{Location, split_topics};
 use crate::output::note;
@@ -25,22 +26,15 @@ pub(super) async fn locations(args: &Args, config: &Config) -> Result<Vec<Locati
     if !args.pattern {
         return Ok(split_topics(&args.log.location));
     }
-    if !args.until_end && config.controls.is_none() {
+    if !args.until_end {
         return Ok(Vec::new());
     }
-    let is_named =
-        |log: &Location, name: &str| matches!(log, Location::Kafka { topic, .. } if topic == name);
+    let is_named = |log: &LogName, name: &str| matches!(log.locate(&args.log.location), Location::Kafka { topic, .. } if topic == name);
     let mut topics: Vec<String> = pattern::matching(args).await?;
-    if let Some(controls) =
-        config.controls.as_ref().filter(|log| topics.iter().any(|it| is_named(log, it)))
-    {
-        return Err(format!("the pattern matches {controls}, which is the log of `controls`; narrow it, or use another topic").into());
-    }
     topics.retain(|name| !config.written_logs().any(|log| is_named(log, name)));
-    match (args.until_end, topics.is_empty()) {
-        (false, _) => Ok(Vec::new()),
-        (true, true) => Err(no_match(topic).into()),
-        (true, false) => Ok(topics.iter().map(|it| at(it)).collect()),
+    match topics.is_empty() {
+        true => Err(no_match(topic).into()),
+        false => Ok(topics.iter().map(|it| at(it)).collect()),
     }
 }
 

@@ -1,48 +1,42 @@
 //! The configuration that `init` prints.
 
-use serde_json::Value;
+use humantime::format_duration;
+use procession_core::production::{DRAIN_WITHIN, RETRY_FOR, Role, TURN_TIMEOUT};
 
 use super::Args;
-use super::report::{Entry, Role};
 use crate::output::names::shell_word;
 
-const SETTINGS: &str = r#"
+/// It names no server or folder, so that one file serves every environment.
+pub(super) fn text(args: &Args) -> String {
+    let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(&args.subscription));
+    let login = args.log.client.reminder();
+    let [parked, controls, progress] =
+        [Role::Parked, Role::Controls, Role::Progress].map(|it| it.log_name(&args.subscription));
+    let [retry_for, turn_timeout, drain_within] =
+        [RETRY_FOR, TURN_TIMEOUT, DRAIN_WITHIN].map(format_duration);
+    format!(
+        r#"# Save this as procession.toml, and run{login}:
+#   procession consume {log} --subscription {name} --config procession.toml --http URL
+# If the service takes batches, add: --http-batch 100 --http-batch-bytes 1000000
+
+# A failed record and the later ones of its key wait here until you redrive them.
+on_exhausted = {{ park = {{ beside_source = "{parked}" }} }}
+# On Kafka, keeps pauses and limits across restarts. Other sources store those themselves.
+controls = {{ beside_source = "{controls}" }}
+# On Kafka, keeps a partition running while many of its keys are stuck.
+progress_overflow = {{ beside_source = "{progress}" }}
+
 # Retry a failing record for this long before its key is parked. The time does not count while the service is down.
-retry_for = "10m"
+retry_for = "{retry_for}"
 circuit_breaker = true
 # End a request or command that hangs. A request may still run, so the service must check ce-fencingtoken.
-turn_timeout = "25s"
+turn_timeout = "{turn_timeout}"
 # How long a shutdown waits for running requests. Allow 20 s more after SIGTERM.
-drain_within = "30s"
+drain_within = "{drain_within}"
 
 # With --http, send requests that proxies and CloudEvents SDKs accept.
 portable_headers = true
 unwrap_events = true
-"#;
-
-pub(super) fn text(args: &Args, logs: &[Entry]) -> String {
-    let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(&args.subscription));
-    let login = args.log.client.reminder();
-    let logs: String = logs.iter().map(setting).collect();
-    format!(
-        "# Save this as procession.toml, and run{login}:\n\
-         #   procession consume {log} --subscription {name} --config procession.toml --http URL\n\
-         # If the service takes batches, add: --http-batch 100 --http-batch-bytes 1000000\n\
-         \n{logs}{SETTINGS}"
+"#
     )
-}
-
-fn setting(entry: &Entry) -> String {
-    // A JSON string is valid in TOML.
-    let log = Value::from(entry.log.as_str());
-    match entry.role {
-        Role::Parked => format!(
-            "# A failed record and the later ones of its key wait here until you redrive them.\non_exhausted = {{ \
-             park = {log} }}\n"
-        ),
-        Role::Controls => format!("# Keeps pauses and limits across restarts.\ncontrols = {log}\n"),
-        Role::Progress => format!(
-            "# Keeps a partition running while many of its keys are stuck.\nprogress_overflow = {log}\n"
-        ),
-    }
 }

@@ -8,7 +8,6 @@ mod sources;
 
 use self::args::Selection;
 pub(crate) use self::args::{Command, Kind};
-pub(crate) use self::open::holds_letters;
 use crate::error::CliError;
 use crate::output::Output;
 

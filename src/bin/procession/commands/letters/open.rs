@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use procession::{
-    AnyLog, Budget, Error, GroupKey, GroupLetters, LETTER_HEADER, Letters, Log, Partition,
-    Position, Want,
-};
+use procession::{AnyLog, GroupKey, GroupLetters, Letters, Log};
+use procession_core::production::holds_letters;
 
 use super::args::{Kind, LetterLog, Selection};
 use crate::error::CliError;
@@ -34,18 +32,6 @@ pub(super) async fn for_writing(at: &LetterLog) -> Result<AnyLog, CliError> {
     let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \
                      from inside it. `list` and `show` work without the lock.";
     open_for_writing(&at.location, &at.client, IfMissing::Fail, if_locked).await
-}
-
-/// Every record in a dead-letter log has the header, so checking one per partition is enough.
-pub(crate) async fn holds_letters(log: &impl Log) -> Result<bool, Error> {
-    let first = Budget::new(1, 1);
-    let starts = log.ends(Position::Earliest).await?.into_iter().zip(0..);
-    let wants: Vec<_> = starts
-        .map(|(from, number)| Want { partition: Partition::new(number), from, max: first })
-        .collect();
-    let chunks = log.read(&wants, Budget::MAX).await?;
-    let mut records = chunks.iter().flat_map(|chunk| &chunk.records);
-    Ok(records.all(|stored| stored.headers().get(LETTER_HEADER).is_some()))
 }
 
 /// The selected groups of this kind. Fails if there are none.

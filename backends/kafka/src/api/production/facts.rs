@@ -1,0 +1,68 @@
+//! What the brokers say about a topic.
+
+use std::num::NonZeroU32;
+use std::time::Instant;
+
+use procession_core::{Error, ErrorKind, Log};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::metadata::MetadataTopic;
+
+use crate::api::log::KafkaLog;
+use crate::cluster::{TopicConfig, describe, sleep_before_retry};
+use crate::native::denied_operations;
+use crate::support::errors::{error, from_code, kind_of};
+use crate::support::spawn_blocking;
+
+pub(super) struct Facts {
+    pub(super) partitions: NonZeroU32,
+    pub(super) replicas: u16,
+    /// Empty if it cannot be read.
+    pub(super) config: TopicConfig,
+    /// Which of Read and Write this user is known to lack.
+    pub(super) denied: Vec<&'static str>,
+}
+
+impl Facts {
+    pub(super) async fn read(log: &KafkaLog) -> Result<Self, Error> {
+        let log = log.clone();
+        spawn_blocking("describe a topic", move || {
+            let operation = format!("describe topic {:?}", log.topic());
+            let (client, within) = (log.metadata_client().client(), log.options().connect_within);
+            Ok(Self {
+                partitions: log.info().partitions,
+                replicas: replicas(&log, &operation)?,
+                config: config(&log).map_err(|code| from_code(operation, code))?,
+                // Some brokers do not report permissions. The first read or write then names a missing one.
+                denied: denied_operations(client.client(), log.topic(), within).unwrap_or_default(),
+            })
+        })
+        .await
+    }
+}
+
+fn config(log: &KafkaLog) -> Result<TopicConfig, Code> {
+    if log.0.cleanup.is_err_and(|code| kind_of(code) != ErrorKind::Timeout) {
+        // This logs why the properties are unknown.
+        log.cleanup_policy();
+        return Ok(TopicConfig::default());
+    }
+    describe(log.metadata_client(), log.topic(), Instant::now() + log.options().connect_within)
+}
+
+fn replicas(log: &KafkaLog, operation: &str) -> Result<u16, Error> {
+    let deadline = Instant::now() + log.options().connect_within;
+    loop {
+        let client = log.metadata_client().client();
+        let metadata =
+            client.client().fetch_metadata(Some(log.topic()), log.options().connect_within);
+        let metadata = metadata.map_err(|cause| error(operation.to_owned(), cause))?;
+        // Take the minimum, because a partition has extra replicas while it is reassigned.
+        let partitions = metadata.topics().iter().flat_map(MetadataTopic::partitions);
+        match partitions.map(|it| it.replicas().len() as u16).filter(|it| *it > 0).min() {
+            Some(count) => return Ok(count),
+            // A new topic reaches the brokers one by one.
+            None if sleep_before_retry(deadline) => {}
+            None => return Err(from_code(operation.to_owned(), Code::LeaderNotAvailable)),
+        }
+    }
+}

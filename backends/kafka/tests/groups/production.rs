@@ -1,0 +1,132 @@
+//! `subscribe_for_production`: its topics, and the checks of a subscription's own topics.
+
+use std::collections::HashMap;
+use std::thread;
+use std::time::Duration;
+
+use futures::executor::block_on;
+use procession_core::{ConsumerBuilder, Error, Failure, Log, Policy, Record, Summary, Turn};
+use procession_kafka::KafkaLog;
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
+use rdkafka::client::DefaultClientContext;
+
+use crate::support::{Admin, Cluster, broker, collect_logs, take_logs, topic_name};
+
+/// A topic with one bad record and one good one. The subscription has the same name.
+fn source(properties: &[(&str, &str)]) -> (KafkaLog, String) {
+    let name = topic_name("production");
+    block_on(Admin::new(&broker()).create(&name, 2, properties));
+    let log = KafkaLog::connect(broker(), &name).connect_blocking().unwrap();
+    for record in [Record::new("a", "bad"), Record::new("b", "good")] {
+        block_on(log.producer().send(record)).unwrap();
+    }
+    (log, name)
+}
+
+fn subscribe(log: &KafkaLog, name: &str) -> Result<ConsumerBuilder, Error> {
+    block_on(log.subscribe_for_production(name))
+}
+
+fn run(builder: ConsumerBuilder) -> Summary {
+    let handle = async |turn: Turn| match turn.payload() {
+        b"bad" => Err(Failure::permanent("bad")),
+        _ => Ok(()),
+    };
+    block_on(builder.until_end().run_local(handle)).unwrap()
+}
+
+/// The properties that a topic sets itself.
+fn overrides(topic: &str) -> HashMap<String, String> {
+    let client: AdminClient<DefaultClientContext> =
+        ClientConfig::new().set("bootstrap.servers", broker()).create().unwrap();
+    let asked = [ResourceSpecifier::Topic(topic)];
+    let mut found = block_on(client.describe_configs(&asked, &AdminOptions::new())).unwrap();
+    let entries = found.remove(0).unwrap().entries.into_iter();
+    let own = entries.filter(|it| it.source == ConfigSource::DynamicTopic);
+    own.map(|it| (it.name, it.value.unwrap_or_default())).collect()
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn replicas_that_start_together_create_the_topics_of_init() {
+    let (_, name) = source(&[]);
+    // Another client id gives each replica its own connections.
+    let start = |replica: usize| {
+        let options = KafkaLog::connect(broker(), &name).set("client.id", replica.to_string());
+        subscribe(&options.connect_blocking().unwrap(), &name).unwrap()
+    };
+    let [builder, ..] = thread::scope(|scope| {
+        [0, 1, 2].map(|it| scope.spawn(move || start(it))).map(|it| it.join().unwrap())
+    });
+    let summary = run(builder);
+    assert_eq!((summary.records_done, summary.records_parked), (1, 1));
+
+    assert_eq!(overrides(&format!("{name}-controls"))["cleanup.policy"], "compact");
+    let parked = overrides(&format!("{name}-parked"));
+    assert_eq!(parked["retention.ms"], "-1");
+    assert!(!parked.contains_key("min.insync.replicas"), "{parked:?}");
+    let progress = KafkaLog::connect(broker(), format!("{name}-progress")).connect_blocking();
+    let retention = progress.unwrap().cleanup_policy().retain_for;
+    assert_eq!(retention, Some(Duration::from_secs(30 * 24 * 3600)));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_in_sync_count_that_the_source_sets_is_copied() {
+    let (log, name) = source(&[("min.insync.replicas", "1")]);
+    drop(subscribe(&log, &name).unwrap());
+    assert_eq!(overrides(&format!("{name}-parked"))["min.insync.replicas"], "1");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_deleted_park_topic_is_not_created_again_while_it_held_keys() {
+    let (log, name) = source(&[]);
+    run(subscribe(&log, &name).unwrap());
+    let parked = KafkaLog::connect(broker(), format!("{name}-parked"));
+    block_on(Admin::new(&broker()).delete(&format!("{name}-parked")));
+    while parked.clone().connect_blocking().is_ok() {}
+
+    let error = subscribe(&log, &name).unwrap_err().to_string();
+    assert!(error.contains("keys are parked") && error.contains("kafka-topics.sh"), "{error}");
+    parked.connect_blocking().unwrap_err();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn only_a_setting_that_would_lose_records_refuses_the_consumer() {
+    let (log, name) = source(&[]);
+    let (admin, week) = (Admin::new(&broker()), [("retention.ms", "604800000")]);
+    block_on(admin.create(&format!("{name}-a-parked"), 1, &week));
+    let error = subscribe(&log, &format!("{name}-a")).unwrap_err().to_string();
+    assert!(error.contains("--alter --add-config retention.ms=-1"), "{error}");
+
+    collect_logs();
+    block_on(admin.create(&format!("{name}-b-progress"), 1, &week));
+    assert_eq!(run(subscribe(&log, &format!("{name}-b")).unwrap()).records_parked, 1);
+    let logs = take_logs(&format!("{name}-b-progress"));
+    assert!(logs.iter().any(|it| it.contains("but needs 2592000000")), "{logs:?}");
+}
+
+#[test]
+fn a_park_topic_on_another_cluster_gets_a_warning() {
+    collect_logs();
+    let (production, staging) = (Cluster::new(1), Cluster::new(1));
+    let topic = |cluster: &Cluster| {
+        let name = topic_name("environment");
+        cluster.create(&name, 1);
+        KafkaLog::connect(cluster.brokers(), name).connect_blocking().unwrap()
+    };
+    let source = topic(&production);
+    for (cluster, is_warned) in [(&production, false), (&staging, true)] {
+        let parked = topic(cluster);
+        let name = parked.info().name.clone();
+        drop(source.subscribe("billing").on_exhausted(Policy::park(parked)).build().unwrap());
+        let logs = take_logs(&name);
+        assert_eq!(
+            logs.iter().any(|it| it.contains("not in the source's Kafka cluster")),
+            is_warned
+        );
+    }
+}

@@ -1,0 +1,108 @@
+//! Opens, creates and checks the park log of a subscription. The database stores its controls and progress.
+
+use std::sync::Arc;
+
+use procession_core::production::{LETTERS_RETAIN_FOR, Past, Role, Setup, shell_word};
+use procession_core::{ConsumerBuilder, Error, ErrorKind, Log};
+
+use crate::api::PostgresLog;
+
+impl PostgresLog {
+    /// Like [`subscribe`](Self::subscribe), with the park log and the settings that a consumer needs in production.
+    /// Later calls on the builder override the settings.
+    ///
+    /// It opens the log `NAME-parked` on this log's pool, and creates it if it is missing. That is the log of
+    /// `procession init`, so the CLI finds it. It keeps parked records, and finished ones for 7 days. Replicas may
+    /// start at the same time.
+    ///
+    /// A failing record is retried for 10 minutes, and then its key is [parked](procession_core::Policy::Park). The
+    /// [circuit breaker](ConsumerBuilder::circuit_breaker) is on, a turn [times out](ConsumerBuilder::turn_timeout)
+    /// after 25 s, and [records without a key](ConsumerBuilder::absent_key) run in order within each partition.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the park log may have been created. The call can be repeated.
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) if the park log holds other records, if its retention deletes parked ones, or if it
+    /// is missing although the progress has parked keys. Otherwise those of [`open`](Self::open).
+    pub async fn subscribe_for_production(
+        &self,
+        name: impl Into<Arc<str>>,
+    ) -> Result<ConsumerBuilder, Error> {
+        let mut setup = Setup::new(name)?;
+        let builder = self.subscribe(Arc::clone(setup.subscription()));
+        let parked =
+            self.park_log(&Role::Parked.log_name(setup.subscription()), &mut setup).await?;
+        Ok(builder.for_production(setup.finish(parked)?))
+    }
+
+    /// Returns the park log `name` beside this source, unless it may not be created. For the CLI.
+    #[doc(hidden)]
+    pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
+        let source = self.info();
+        if name == source.name {
+            return Err(setup.name_is_taken(name));
+        }
+        // In this order, because another replica may create the log and park a key in between.
+        let past = Past::read(&self.store(), self, setup.subscription()).await?;
+        let location = self.url_of(name);
+        let log = match self.open_beside(name, |options| options.must_exist()).await {
+            Ok(log) => {
+                setup.add(Role::Parked, name);
+                log
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let command = format!("procession create {}", shell_word(&location));
+                if !setup.may_create(Role::Parked, name, past, &command) {
+                    return Ok(None);
+                }
+                let bytes = source.record_bytes_max;
+                let log = self
+                    .open_beside(name, |it| {
+                        it.record_bytes_max(bytes).retain_for(LETTERS_RETAIN_FOR)
+                    })
+                    .await?;
+                setup.add_created(Role::Parked, name, past);
+                log
+            }
+            Err(error) => return Err(error),
+        };
+        setup.check_content(name, &log).await;
+        setup.check_retention(&location, log.cleanup_policy());
+        setup.check_size(&log, self);
+        Ok(Some(log))
+    }
+
+    /// Whether `log` is in this log's schema, on the same server.
+    pub(crate) fn is_beside(&self, log: &dyn Log) -> bool {
+        // A copy of a database, as for staging, has the same identity.
+        let server = |log: &Self| {
+            let options = log.handle.shared.db.connect_options();
+            (options.get_host().to_owned(), options.get_port())
+        };
+        Self::of(log)
+            .is_some_and(|it| it.handle.home == self.handle.home && server(it) == server(self))
+    }
+
+    /// The CLI's name for another log of this database, without a password.
+    fn url_of(&self, name: &str) -> String {
+        let options = self.handle.shared.db.connect_options();
+        let encode = |text: &str| {
+            url::form_urlencoded::byte_serialize(text.as_bytes())
+                .collect::<String>()
+                .replace('+', "%20")
+        };
+        let user = options.get_username();
+        let host = match options.get_host() {
+            address if address.contains(':') => address.to_owned(),
+            name_or_socket => encode(name_or_socket),
+        };
+        format!(
+            "postgres://{}@{host}:{}/{}?log={}",
+            encode(user),
+            options.get_port(),
+            encode(options.get_database().unwrap_or(user)),
+            encode(name)
+        )
+    }
+}

@@ -1,0 +1,112 @@
+//! The settings of `subscribe_for_production`, and the checks of a subscription's own logs.
+
+use std::sync::Arc;
+
+use super::ConsumerBuilder;
+use crate::consumer::config::{CircuitBreaker, Policy, Retry};
+use crate::executor::Order;
+use crate::log::Log;
+use crate::production::{DRAIN_WITHIN, RETRY_FOR, TURN_TIMEOUT};
+use crate::types::AbsentKey;
+
+/// The server of a subscription's sources.
+pub(super) struct Home {
+    /// What a message calls it.
+    kind: &'static str,
+    contains: Contains,
+}
+
+type Contains = Box<dyn Fn(&dyn Log) -> bool + Send + Sync>;
+
+#[doc(hidden)]
+impl ConsumerBuilder {
+    /// Applies the settings that `procession init` prints. For backends.
+    pub fn for_production(mut self, parked: impl Log + 'static) -> Self {
+        self.options.is_production = true;
+        self.retry(Retry::for_up_to(RETRY_FOR))
+            .circuit_breaker(CircuitBreaker::default())
+            .turn_timeout(TURN_TIMEOUT)
+            .drain_within(DRAIN_WITHIN)
+            .on_exhausted(Policy::park(parked))
+            .choose_absent_key()
+    }
+
+    /// Leaves [`absent_key`](Self::absent_key) to [`build`](Self::build), unless it is set later.
+    pub const fn choose_absent_key(mut self) -> Self {
+        self.options.chooses_absent_key = true;
+        self
+    }
+
+    /// Declares which logs are on the server of the sources, such as their `"Kafka cluster"`. For backends.
+    pub fn home(
+        mut self,
+        kind: &'static str,
+        contains: impl Fn(&dyn Log) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.home = Some(Home { kind, contains: Box::new(contains) });
+        self
+    }
+}
+
+impl ConsumerBuilder {
+    /// Makes the choices that depend on settings after `subscribe_for_production`.
+    pub(super) fn resolve_production(&mut self) {
+        let options = &mut self.options;
+        // The name of that extractor contains all that its results depend on.
+        options.trusts_names |=
+            options.is_production && options.orders_by_header && options.tenant.is_none();
+        if !options.chooses_absent_key {
+            return;
+        }
+        let of_executor = self.executor.as_ref().and_then(|it| it.absent_key());
+        if of_executor == Some(AbsentKey::Spread) {
+            options.absent_key = AbsentKey::Spread;
+        } else if options.extractor.is_none() || options.order == Order::PerPartition {
+            options.absent_key = AbsentKey::Serial;
+        } else {
+            // A record without the header fails by policy. If a function finds no key, the record may be a tombstone or
+            // a truncate, which would lose its order with the updates of its entity.
+            options.rejects_unkeyed = !options.orders_by_header;
+        }
+    }
+
+    /// Call this before `resolve_controls` and `resolve_overflow`, which take their logs.
+    pub(super) fn warn_of_own_logs(&self) {
+        let subscription = &*self.subscription.name;
+        let letters = self.options.policies.logs();
+        if let Some(Home { kind, contains }) = &self.home {
+            let own = letters.iter().chain(&self.control_log).chain(&self.progress_overflow);
+            for log in own.filter(|log| !contains(&***log)) {
+                tracing::warn!(
+                    subscription,
+                    "the log {:?} is not in the source's {kind}; replicas on other hosts cannot reach a local folder, \
+                     and another server may belong to another environment; use a log beside the source, as \
+                     `procession init` creates it",
+                    log.info().name
+                );
+            }
+        }
+        // The set-up has checked the first source.
+        for source in self.subscription.logs.iter().skip(1).filter(|_| self.options.is_production) {
+            warn_of_size(subscription, source, &letters);
+        }
+    }
+}
+
+fn warn_of_size(subscription: &str, source: &Arc<dyn Log>, letters: &[Arc<dyn Log>]) {
+    let source = source.info();
+    for log in letters.iter().map(|log| log.info()) {
+        if log.record_bytes_max < source.record_bytes_max {
+            tracing::warn!(
+                subscription,
+                "the log {:?} takes records of {} bytes, but the source {:?} takes {}; a larger record that fails \
+                 blocks its key instead of being parked; raise the limit of {:?}",
+                log.name,
+                log.record_bytes_max,
+                source.name,
+                source.record_bytes_max,
+                log.name
+            );
+        }
+    }
+}
