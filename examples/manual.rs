@@ -5,6 +5,8 @@ mod manual {
     #[doc = include_str!("../README.md")]
     struct Readme;
 
+    #[doc = include_str!("../docs/production.md")]
+    struct Production;
     #[doc = include_str!("../docs/tutorial.md")]
     struct Tutorial;
 
