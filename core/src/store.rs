@@ -255,6 +255,12 @@ pub trait Fence: Send + Sync {
     /// If the sink cannot be reached; no turn of the partition starts. The consumer retries a
     /// [retryable](Error::is_retryable) error or an unknown outcome, and stops on any other error.
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error>;
+
+    /// False for a fence that only raises epochs, and rejects no write.
+    #[doc(hidden)]
+    fn rejects(&self) -> bool {
+        true
+    }
 }
 
 #[async_trait]
@@ -262,6 +268,10 @@ pub trait Fence: Send + Sync {
 impl<F: Fence + ?Sized> Fence for Arc<F> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         (**self).raise(key, epoch).await
+    }
+
+    fn rejects(&self) -> bool {
+        (**self).rejects()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Pauses and limits that are stored for a whole subscription.
 
 mod encoding;
+pub(crate) mod handover;
 mod in_log;
 
 pub(crate) use encoding::{decode, encode};

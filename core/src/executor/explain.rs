@@ -84,6 +84,7 @@ impl fmt::Display for Explain {
             GroupState::Redriving => f.write_str("waiting for a redrive")?,
             GroupState::Suspect => f.write_str("waiting to run alone after a crash")?,
             GroupState::CrashGuard => f.write_str("waiting for crash-loop detection")?,
+            GroupState::HandedOver => f.write_str("running on an earlier owner")?,
             GroupState::Loading => f.write_str("waiting for the record to be read again")?,
             GroupState::Committing => f.write_str("waiting for a commit")?,
             GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
@@ -166,6 +167,8 @@ pub enum GroupState {
     OutputsFull,
     /// Waiting while the consumer looks for a record that [crashes the process](crate::Warning::CrashLoop).
     CrashGuard,
+    /// Its turn still runs on an earlier owner; see [`hand_over_after`](crate::ConsumerBuilder::hand_over_after).
+    HandedOver,
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::SystemTime;
 
 use super::access::Access;
 use super::barriers::Planned;
@@ -9,6 +10,7 @@ use crate::log::{Chunk, Position, Want};
 use crate::sorted_map::SortedMap;
 use crate::types::{
     Budget, GroupCursor, GroupKey, IsolatedProgress, Marks, Offset, Partition, Progress, Stored,
+    Timestamp,
 };
 use crate::{Error, ErrorKind};
 
@@ -63,6 +65,7 @@ impl SkipRequest {
     pub async fn dry_run(&self) -> Result<SkippedRecord, Error> {
         let stored = self.record().await?;
         let progress = self.access.read(self.partition).await?.ok_or_else(|| self.no_progress())?;
+        self.check_handovers(&progress)?;
         Ok(self.plan(stored, &progress).await?.0)
     }
 
@@ -79,8 +82,9 @@ impl SkipRequest {
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten),
     ///   [`NotFound`](ErrorKind::NotFound): there is no such record, or the partition has no progress
     /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished, the
-    ///   record may still wait at the [barrier](crate::Barrier) of a resize, or the progress is in a custom store
-    ///   or an [overflow log](crate::ConsumerBuilder::progress_overflow)
+    ///   record may still wait at the [barrier](crate::Barrier) of a resize, a member that has left may still
+    ///   [run it](crate::ConsumerBuilder::hand_over_after), or the progress is in a custom store or an
+    ///   [overflow log](crate::ConsumerBuilder::progress_overflow)
     /// - [`TooLarge`](ErrorKind::TooLarge): the progress would exceed the store's size limit
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<SkippedRecord, Error> {
@@ -88,6 +92,7 @@ impl SkipRequest {
         let stored = self.record().await?;
         let claimed = access.claim(ACTION, *partition, None).await?;
         let (epoch, progress) = claimed.ok_or_else(|| self.no_progress())?;
+        self.check_handovers(&progress)?;
         let (skipped, progress) = self.plan(stored, &progress).await?;
         if !skipped.was_finished {
             access.commit(ACTION, &[(*partition, epoch, progress)]).await?;
@@ -172,6 +177,19 @@ impl SkipRequest {
             )));
         }
         Ok((SkippedRecord { stored, was_finished, next: new.next }, new))
+    }
+
+    /// Only the stored controls say which records a member still runs after it has left.
+    fn check_handovers(&self, progress: &Progress) -> Result<(), Error> {
+        let now = Timestamp::from(SystemTime::now());
+        let Some(end) = progress.handovers().into_values().max().filter(|end| now < *end) else {
+            return Ok(());
+        };
+        Err(self.error(ErrorKind::Unsupported).with_hint(format!(
+            "a member that has left may still run this record, for up to {:.0?}; repeat the command after that, or \
+             start a member and use `procession admin skip`",
+            end.since(now)
+        )))
     }
 
     async fn check_barriers(&self, stored: &Stored) -> Result<(), Error> {

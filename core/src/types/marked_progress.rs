@@ -6,7 +6,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::key_digest::StoredDigest;
-use super::{Continuation, Epoch, KeyDigest, LogName, LogUuid, Marks, Offset, Progress};
+use super::{
+    Continuation, Epoch, HandoverMarks, KeyDigest, LogName, LogUuid, Marks, Offset, Progress,
+};
 
 impl Progress {
     /// The number of crashes during which the unfinished record at `offset` was running. A running member counts a
@@ -63,6 +65,10 @@ impl Progress {
         self.with_marks(|marks| {
             marks.key_digest = digest.map(|it| StoredDigest::new(it, &self.done));
         })
+    }
+
+    pub(crate) fn handovers(&self) -> HandoverMarks {
+        self.decode_marks().handovers
     }
 
     /// See [`Marks::left_by_seek`].

@@ -16,6 +16,7 @@
 //! 101 finished     see `fingerprint.rs`               only in a custom store
 //! 102 left         progress                           what a seek replaced during a replay of dead letters
 //! 103 committer    epoch: varint                      the checkpoints' epoch before they were reset
+//! 104 handovers    n x (epoch, seconds: varint)        claims whose turns ran on after a handoff; see `HandoverMarks`
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
@@ -30,7 +31,7 @@ use bytes::Bytes;
 
 use super::key_digest::StoredDigest;
 use super::progress::{put_varint, take_varint};
-use super::{Checkpoint, Epoch, Fingerprint, LogName, Offset, Progress};
+use super::{Checkpoint, Epoch, Fingerprint, LogName, Offset, Progress, Timestamp};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
@@ -45,6 +46,11 @@ const COPIED: u8 = 100;
 const FINISHED: u8 = 101;
 const LEFT: u8 = 102;
 const COMMITTER: u8 = 103;
+const HANDOVERS: u8 = 104;
+
+/// The claims whose entries in the stored controls count, each with the time at which its turns are cancelled. That
+/// time is stored in whole seconds.
+pub(crate) type HandoverMarks = BTreeMap<Epoch, Timestamp>;
 
 /// The decoded marks of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -73,6 +79,7 @@ pub(crate) struct Marks {
     pub(crate) left_by_seek: Option<Progress>,
     /// See [`Progress::committer`].
     pub(crate) committer: Option<Epoch>,
+    pub(crate) handovers: HandoverMarks,
     /// Entries with unknown tags.
     pub(crate) others: BTreeMap<u8, Bytes>,
 }
@@ -168,6 +175,12 @@ impl Marks {
         if let Some(epoch) = self.committer {
             put(COMMITTER, varints([epoch.get()]));
         }
+        if !self.handovers.is_empty() {
+            let seconds =
+                |at: &Timestamp| u64::try_from(at.as_millis()).unwrap_or(0).div_ceil(1000);
+            let numbers = self.handovers.iter().flat_map(|(epoch, at)| [epoch.get(), seconds(at)]);
+            put(HANDOVERS, varints(numbers));
+        }
         // This must be last: an empty list matters only beside other marks, where it distinguishes this writer from an
         // older one.
         if let Some(all) = &self.checkpoints
@@ -205,6 +218,9 @@ impl Marks {
             FINISHED => self.fingerprint = Fingerprint::read(value),
             LEFT => self.left_by_seek = Progress::from_bytes(value).ok(),
             COMMITTER => self.committer = take_varint(&mut value).and_then(Epoch::new),
+            HANDOVERS => {
+                self.handovers = std::iter::from_fn(|| take_handover(&mut value)).collect();
+            }
             _ => _ = self.others.insert(tag, Bytes::copy_from_slice(value)),
         }
         Some(())
@@ -262,6 +278,12 @@ fn read_suspects(mut value: &[u8]) -> Option<BTreeMap<Offset, u32>> {
     Some(suspects)
 }
 
+fn take_handover(value: &mut &[u8]) -> Option<(Epoch, Timestamp)> {
+    let epoch = Epoch::new(take_varint(value)?)?;
+    let millis = i64::try_from(take_varint(value)?.saturating_mul(1000)).unwrap_or(i64::MAX);
+    Some((epoch, Timestamp::from_millis(millis)))
+}
+
 fn read_letters(value: &[u8]) -> Option<BTreeSet<LogName>> {
     let (names, rest) = value.as_chunks();
     let names = names.iter().map(|name| LogName(u32::from_be_bytes(*name)));
@@ -294,6 +316,14 @@ mod tests {
         assert_eq!(marks.to_bytes()[..], [1, 2, 0xac, 2]);
         assert_eq!(Marks::from_bytes(&marks.to_bytes()).unwrap(), marks);
         assert!(Marks { open: false, ..marks }.to_bytes().is_empty());
+    }
+
+    #[test]
+    fn a_handover_is_stored_with_its_end_in_whole_seconds() {
+        let at = |millis| HandoverMarks::from([(Epoch::FIRST, Timestamp::from_millis(millis))]);
+        let bytes = Marks { handovers: at(299_001), ..Marks::default() }.to_bytes();
+        assert_eq!(bytes[..], [104, 3, 1, 0xac, 2]);
+        assert_eq!(Marks::from_bytes(&bytes).unwrap().handovers, at(300_000));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub use isolated::{GroupCursor, IsolatedProgress};
 pub(crate) use key_digest::{KeyDigest, UnfinishedSum};
 pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use log_names::KnownName;
-pub(crate) use marks::Marks;
+pub(crate) use marks::{HandoverMarks, Marks};
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub(crate) use overflow::OverflowPointer;
 pub use progress::Progress;

@@ -71,8 +71,8 @@ impl Progress {
         let (checked, all) =
             (plain.with_key_digest(digest).marks, plain.with_key_digest(None).marks);
         // The overflow log has every mark. Without it, only these are needed to keep order.
-        let Marks { open, letters, checkpoints, .. } = Marks::from_bytes(&all).ok()?;
-        let needed = Marks { open, letters, checkpoints, ..Marks::default() }.to_bytes();
+        let Marks { open, letters, checkpoints, handovers, .. } = Marks::from_bytes(&all).ok()?;
+        let needed = Marks { open, letters, checkpoints, handovers, ..Marks::default() }.to_bytes();
         let with = |marks: &Bytes| {
             small.with_other_marks(marks).with_skipped(&skipped).with_committer(self.committer())
         };

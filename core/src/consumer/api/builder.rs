@@ -624,6 +624,22 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Lets a partition move to its next owner when a shutdown or handoff has waited this long for its turns. By
+    /// default, all keys of the partition wait for its slowest turn, and on Kafka so may the whole group.
+    ///
+    /// The turns keep running on this member for the rest of [`drain_within`](Self::drain_within). The next owner holds
+    /// back only their keys, and takes over their results. A turn that fails is repeated by the next owner.
+    /// [`on_revoked`](Self::on_revoked) is called while these turns still run.
+    ///
+    /// **All members need version 0.1.6 or later first,** because an older one would run those keys at the same time.
+    ///
+    /// It needs [`controls`](Self::controls), the default executor and the order per key. The build refuses it with an
+    /// inbox, outputs or a [`fence`](Self::fence).
+    pub const fn hand_over_after(mut self, wait: Duration) -> Self {
+        self.options.hand_over_after = Some(wait);
+        self
+    }
+
     /// Adds a sink that receives each claim's epoch before the first turn, so that it can reject
     /// writes from older epochs. May be called repeatedly.
     pub fn fence(mut self, fence: impl Fence + 'static) -> Self {

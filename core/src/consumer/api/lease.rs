@@ -136,7 +136,7 @@ impl Lease {
     /// stopped. The task that polls the [`Deliveries`] is woken when this changes.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.entry.engine.is_cancelled(self.delivery.claim())
+        self.entry.engine.has_lost_claim(self.delivery.claim(), self.delivery.id())
     }
 
     /// Finishes the delivery.

@@ -80,6 +80,7 @@ pub(crate) struct Options {
     pub(crate) isolated_groups_max: usize,
     pub(crate) commit_every: Duration,
     pub(crate) drain_within: Duration,
+    pub(crate) hand_over_after: Option<Duration>,
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
     pub(crate) workers: Option<usize>,
     pub(crate) classify: Option<Arc<Classify>>,
@@ -160,6 +161,7 @@ impl Default for Options {
             isolated_groups_max: usize::MAX,
             commit_every: Duration::from_millis(100),
             drain_within: Duration::from_secs(30),
+            hand_over_after: None,
             runtime: None,
             workers: None,
             classify: None,
@@ -227,6 +229,23 @@ impl Options {
         self.guarded
             || self.abandons_letters
             || self.policies.each().any(|policy| !matches!(policy, Policy::Stop))
+    }
+
+    /// Why this consumer cannot keep running turns after their partition has moved, if it cannot.
+    pub(crate) fn handover_refusal(&self, has_custom_executor: bool) -> Option<&'static str> {
+        if has_custom_executor || self.order != Order::PerGroup {
+            Some("`hand_over_after` needs the default executor and the order per key; remove it")
+        } else if self.has_inbox
+            || !self.outputs.is_empty()
+            || self.fences.iter().any(|it| it.rejects())
+        {
+            Some(
+                "`hand_over_after` cannot be used with an inbox, outputs or a fence, which reject the effects of a \
+                 turn once its partition has moved; remove it",
+            )
+        } else {
+            None
+        }
     }
 
     /// Identifies the rule that assigns records to groups. It is stored, so a rule must keep its number.

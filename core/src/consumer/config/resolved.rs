@@ -180,6 +180,10 @@ impl Config {
         (logs.uuids[index], logs.names) = (uuid, names.into());
     }
 
+    pub(crate) fn reads_log(&self, log: LogUuid) -> bool {
+        self.identities(|logs| logs.uuids.contains(&log))
+    }
+
     /// Every [`LogId`] is below this.
     pub(crate) fn log_count(&self) -> usize {
         self.identities(|logs| logs.uuids.len())

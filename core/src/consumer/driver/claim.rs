@@ -17,6 +17,7 @@ use self::rewind::Cause;
 use super::controls::refresh_for_claim;
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::growth::KnownPartitions;
+use super::handovers::before_claim;
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::config::Start;
 use crate::consumer::engine::Engine;
@@ -111,6 +112,7 @@ pub(super) async fn claim(
             known.claimed(&engine, partition);
             report_start(&engine, partition, earliest, progress.next);
         }
+        before_claim(&engine, partition, &progress.handovers(), wanted).await?;
         check_held_logs(config, &progress).map_err(|error| error.in_partition(partition))?;
         // `until_end` would read nothing here, and so miss that the log is too short. Other members may have
         // committed beyond the end that this one saw at its start, so the log is asked again.

@@ -4,14 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::select;
 
+use super::handovers::report_expiry;
 use super::wait::{RETRY_AFTER, report_if_slow, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
+use crate::controls::handover::is_handover;
 use crate::controls::{Control, ControlStore, encode};
 use crate::log::Version;
 use crate::sync::atomic::Ordering;
@@ -62,7 +64,8 @@ pub(crate) async fn refresh(engine: &Engine) -> Result<(), Error> {
     let mut served = engine.control_loads.lock().await;
     if *served <= ticket {
         let requests = engine.control_requests.load(Ordering::SeqCst);
-        apply(engine, &store.load().await?);
+        let began = engine.runtime.now();
+        apply(engine, &store.load().await?, began);
         *served = requests;
     }
     drop(served);
@@ -77,12 +80,14 @@ pub(crate) async fn store(
 ) -> Result<bool, Error> {
     let (name, value) = encode(control);
     let _exclusive = engine.control_loads.lock().await;
+    let began = engine.runtime.now();
     let mut entries = store.load().await?;
     let before = match &value {
         Some(value) => entries.insert(name.clone(), value.clone()),
         None => entries.remove(&name),
     };
-    if before.is_none() && value.is_some() && entries.len() > CONTROLS_MAX {
+    let controls = entries.keys().filter(|name| !is_handover(name)).count();
+    if before.is_none() && value.is_some() && controls > CONTROLS_MAX {
         return Err(Error::new(ErrorKind::Full, "store a control").with_hint(format!(
             "the subscription has {CONTROLS_MAX} pauses and limits; remove some, or pause a tenant instead of its keys"
         )));
@@ -90,7 +95,7 @@ pub(crate) async fn store(
     if before != value {
         store.put(&name, value.as_deref()).await?;
     }
-    apply(engine, &entries);
+    apply(engine, &entries, began);
     Ok(before != value)
 }
 
@@ -122,12 +127,19 @@ fn is_final(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Closed | ErrorKind::Poisoned)
 }
 
-fn apply(engine: &Engine, entries: &BTreeMap<String, String>) {
+/// `began` is when the load of these entries was requested.
+fn apply(engine: &Engine, entries: &BTreeMap<String, String>, began: Instant) {
     if engine.locked(|state| state.resumes_with(entries)) {
         engine.request_commands();
     }
     let now = engine.runtime.now();
-    let loaded = engine.update(|state, effects| state.load_controls(entries, now, effects));
+    let (loaded, expired) = engine.update(|state, effects| {
+        let loaded = state.load_controls(entries, now, effects);
+        (loaded, state.load_handovers(entries, began, now, effects))
+    });
+    for (partition, member) in expired {
+        report_expiry(engine, partition, &member);
+    }
     if !loaded.changes.is_empty() {
         engine.notify_cancelled();
     }

@@ -11,6 +11,7 @@ mod dead_letter;
 mod delay;
 mod each_log;
 mod growth;
+mod handovers;
 mod inlet;
 mod inspect;
 #[cfg(feature = "metrics")]
@@ -55,7 +56,12 @@ pub(crate) struct Driver {
 impl Driver {
     /// Joins the subscription, runs until the consumer stops, and leaves.
     pub(crate) async fn run(self) -> Result<Summary, Error> {
-        let run = self.run_member();
+        let run = async {
+            match select(pin!(self.run_member()), Box::pin(handovers::run(&self.engine))).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right((never, _)) => match never {},
+            }
+        };
         #[cfg(feature = "metrics")]
         let run = metrics::publish_during(&self.engine, Box::pin(run));
         run.await
@@ -71,7 +77,7 @@ impl Driver {
         engine.update(|state, effects| state.joined(Arc::clone(&seat), effects));
         find_ends(engine).await;
         let mut seat = Some(seat);
-        let leave_by = {
+        let (leave_by, drain_ends_at) = {
             let foreground = pin!(shutdown::commit_until_stopped(engine));
             let background = pin!(async {
                 futures::join!(
@@ -94,13 +100,17 @@ impl Driver {
                 );
                 std::future::pending().await
             });
-            let (Either::Left((leave_by, _)) | Either::Right((leave_by, _))) =
+            let (Either::Left((deadlines, _)) | Either::Right((deadlines, _))) =
                 select(foreground, background).await;
-            leave_by
+            deadlines
         };
         engine.release(&engine.partitions());
-        let Some(seat) = seat else { return engine.close(Ok(())) };
-        engine.close(seat.leave(leave_by).await)
+        let left = match seat {
+            Some(seat) => seat.leave(leave_by).await,
+            None => Ok(()),
+        };
+        handovers::until_reported(engine, drain_ends_at).await;
+        engine.close(left)
     }
 
     /// Returns `None` if the consumer is stopped first.

@@ -43,10 +43,11 @@ pub(super) async fn stop_at_end(engine: &Engine, seat: &dyn Seat) {
     }
 }
 
-/// Commits until the consumer stops, then drains and commits once more. Returns the deadline for leaving.
+/// Commits until the consumer stops, then drains and commits once more. Returns the deadline for leaving, and the
+/// end of `drain_within`.
 ///
 /// All steps share one `drain_within`, because a supervisor allows one grace period for all of them.
-pub(super) async fn commit_until_stopped(engine: &Arc<Engine>) -> Instant {
+pub(super) async fn commit_until_stopped(engine: &Arc<Engine>) -> (Instant, Instant) {
     let deadline = match select(pin!(commit_loop(engine)), pin!(drain_on_stop(engine))).await {
         Either::Left((never, _)) => match never {},
         Either::Right((deadline, _)) => deadline,
@@ -58,11 +59,12 @@ pub(super) async fn commit_until_stopped(engine: &Arc<Engine>) -> Instant {
         Err(error) => engine.fail(error),
     }
     let now = engine.runtime.now();
-    if is_outage {
+    let leave_by = if is_outage {
         later(now, LEAVE_AFTER_OUTAGE_WITHIN)
     } else {
         deadline.max(later(now, LEAVE_WITHIN))
-    }
+    };
+    (leave_by, deadline)
 }
 
 /// Waits for a reason to stop, then for the running turns. Returns when `drain_within` ends.
@@ -70,7 +72,7 @@ async fn drain_on_stop(engine: &Arc<Engine>) -> Instant {
     let reason = until_stopping(engine).await;
     let within = engine.options().drain_within;
     let deadline = later(engine.runtime.now(), within);
-    let has_open_turns = || engine.locked(|state| state.open_turns()) > 0;
+    let has_open_turns = || engine.locked(|state| state.undrained_turns()) > 0;
     engine.drain(&engine.partitions(), within).await;
     if has_open_turns() && reason != StopReason::End {
         engine.cancel_turns();

@@ -172,7 +172,11 @@ impl Engine {
     pub(crate) fn drain(self: &Arc<Self>, partitions: &[PartitionId], within: Duration) -> Drain {
         let now = self.runtime.now();
         let deadline = later(now, within.min(self.options().drain_within));
-        let drain = self.update(|state, effects| state.start_drain(partitions, now, effects));
+        let drain = self.update(|state, effects| {
+            let drain = state.start_drain(partitions, now, effects);
+            state.plan_handovers(partitions, later(now, self.options().drain_within), now, effects);
+            drain
+        });
         Drain::new(drain, Arc::<Self>::clone(self), deadline, self.runtime.timer())
     }
 
@@ -209,11 +213,15 @@ impl Engine {
         self.locked(|state| state.assignment().is_cancelled(claim)) || self.is_closed()
     }
 
+    /// Whether this turn must be dropped because its claim has ended, and no handover keeps it.
+    pub(crate) fn has_lost_claim(&self, claim: Claim, turn: TurnId) -> bool {
+        self.locked(|state| state.has_lost_claim(claim, turn)) || self.is_closed()
+    }
+
     /// Whether this turn must be dropped.
     pub(crate) fn is_turn_cancelled(&self, claim: Claim, turn: TurnId) -> bool {
-        self.locked(|state| {
-            state.assignment().is_cancelled(claim) || state.running().is_cancelled(turn)
-        }) || self.is_closed()
+        self.locked(|state| state.has_lost_claim(claim, turn) || state.running().is_cancelled(turn))
+            || self.is_closed()
     }
 
     pub(crate) fn notify_cancelled(&self) {

@@ -436,6 +436,21 @@ pub enum Warning {
         /// How long it has run.
         for_how_long: Duration,
     },
+    /// A shutdown or handoff has waited 10 s for the turns of a partition. Its other keys wait too, and on Kafka so may
+    /// all members. Reported once per drain.
+    ///
+    /// Remedy: Set `hand_over_after`, or lower `drain_within`.
+    #[non_exhaustive]
+    DrainSlow {
+        /// The partition.
+        partition: PartitionId,
+        /// The keys and offsets of its oldest turns.
+        turns: String,
+        /// How long it has waited.
+        for_how_long: Duration,
+        /// What this consumer can do about it.
+        remedy: &'static str,
+    },
     /// A turn exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) but cannot be
     /// cancelled, because its handler blocks the thread or the application holds its delivery. Its
     /// group waits, and its eventual result counts. Reported once per turn.
@@ -825,6 +840,7 @@ impl Warning {
             | Self::KeepsFailing { partition, .. }
             | Self::Failed { partition, .. }
             | Self::TurnSlow { partition, .. }
+            | Self::DrainSlow { partition, .. }
             | Self::DeliveryDropped { partition, .. }
             | Self::PartitionWaits { partition, .. }
             | Self::ProgressLeftBehind { partition, .. }

@@ -321,6 +321,11 @@ impl fmt::Display for Warning {
                  key's later records wait for it; if the handler hangs, set a timeout",
                 GroupName(group)
             ),
+            Self::DrainSlow { partition, turns, for_how_long, remedy } => write!(
+                f,
+                "partition {partition}: its handoff has waited {for_how_long:.0?} for {turns}; its other keys wait \
+                 too, and on Kafka so may all members; {remedy}"
+            ),
             Self::DeliveryDropped { partition, offset, group } => write!(
                 f,
                 "partition {partition}: the delivery of {} at offset {offset} was dropped without a result, and is \

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use crate::controls::handover::is_handover;
 use crate::controls::{Control, decode, encode};
 use crate::executor::TenantLimits;
 use crate::types::GroupKey;
@@ -60,7 +61,7 @@ impl Controls {
         let mut changes: Vec<_> = gone.map(|(_, control)| control.removal()).collect();
         self.stored.retain(|name, _| entries.contains_key(name));
         let (mut unknown, reported) = (Vec::new(), std::mem::take(&mut self.unknown));
-        for (name, value) in entries {
+        for (name, value) in entries.iter().filter(|(name, _)| !is_handover(name)) {
             let Some(control) = decode(name, value) else {
                 if reported.get(name) != Some(value) {
                     unknown.push(format!("{name}: {value}"));

@@ -18,6 +18,7 @@ mod executor;
 mod failed_groups;
 #[cfg(test)]
 pub(super) mod fixtures;
+mod handovers;
 mod hidden;
 mod key_history;
 mod key_sampler;

@@ -4,11 +4,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use super::dependency::{Call, Stamp};
+use super::handovers::RunningTurn;
 use super::turn_map::TurnMap;
 use crate::consumer::report::{GroupCondition, Warning};
+use crate::controls::handover::Group;
 use crate::executor::{Scope, Turn, TurnId};
 use crate::runtime::later;
-use crate::types::{GroupKey, Offset, PartitionId};
+use crate::types::{AbsentKey, Claim, Epoch, GroupKey, Offset, PartitionId};
 use crate::wording;
 
 /// A turn or a request that takes this long is reported.
@@ -38,7 +40,10 @@ pub(super) struct Started {
     /// An operator wants it dropped.
     is_cancelled: bool,
     partition: PartitionId,
+    epoch: Epoch,
     offset: Offset,
+    /// The offsets of the other records of a batch.
+    rest: Box<[Offset]>,
     group: Option<GroupKey>,
     is_reported: bool,
 }
@@ -61,7 +66,12 @@ impl RunningTurns {
             call_turns: u32::from(!self.has_bulks),
             is_cancelled: false,
             partition,
+            epoch: turn.claim().epoch,
             offset,
+            rest: match turn.records() {
+                [] | [_] => Box::default(),
+                [_, rest @ ..] => rest.iter().map(|it| it.offset).collect(),
+            },
             group,
             is_reported: false,
         };
@@ -156,6 +166,12 @@ impl RunningTurns {
         cancelled
     }
 
+    pub(super) fn cancel_turn(&mut self, id: TurnId) {
+        if let Some(turn) = self.turns.get_mut(id) {
+            turn.is_cancelled = true;
+        }
+    }
+
     /// Whether the turn has that mark, and still runs.
     pub(crate) fn is_cancelled(&self, id: TurnId) -> bool {
         self.turns.get(id).is_some_and(|turn| turn.is_cancelled)
@@ -184,6 +200,20 @@ impl RunningTurns {
         turns.map(|(id, turn)| (*id, turn.offset))
     }
 
+    /// The turns of a claim, without redrives, in a fixed order.
+    pub(super) fn of_claim(&self, claim: Claim, absent_key: AbsentKey) -> Vec<RunningTurn> {
+        let mut turns = Vec::new();
+        for (id, it) in self.turns.iter().filter(|(id, _)| !id.is_redrive()) {
+            if (it.partition, it.epoch) == (claim.partition, claim.epoch) {
+                let group = Group::of(it.group.as_ref(), it.offset, absent_key);
+                let offsets = [&[it.offset][..], &it.rest].concat();
+                turns.push(RunningTurn { id: *id, group, offsets, since: it.since });
+            }
+        }
+        turns.sort_unstable_by_key(|it| it.offsets[0]);
+        turns
+    }
+
     pub(super) fn keys(&self, partition: PartitionId) -> impl Iterator<Item = &Option<GroupKey>> {
         self.turns.values().filter(move |turn| turn.partition == partition).map(|turn| &turn.group)
     }
@@ -194,8 +224,11 @@ impl RunningTurns {
 
     /// Names the oldest turns of a partition: `key "a" at offset 7, offset 9 and 2 more`.
     pub(crate) fn describe(&self, partition: PartitionId) -> String {
-        let mut turns: Vec<_> =
-            self.turns.values().filter(|it| it.partition == partition).collect();
+        self.describe_turns(&Vec::from_iter(self.of(partition).map(|(turn, _)| turn)))
+    }
+
+    pub(super) fn describe_turns(&self, turns: &[TurnId]) -> String {
+        let mut turns: Vec<_> = turns.iter().filter_map(|id| self.turns.get(*id)).collect();
         turns.sort_unstable_by_key(|turn| turn.rank());
         let name = |Started { group, offset, .. }: &&Started| match group {
             Some(group) => format!("key \"{}\" at offset {offset}", wording::key(group)),

@@ -40,6 +40,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `delay_by` | None | How long each record waits after it was appended | Records that must not be handled at once |
 /// | `commit_every` | 100 ms; 250 ms on Kafka | The interval between commits | Many repeats after a crash (lower it), or a busy store (raise it) |
 /// | `drain_within` | 30 s | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
+/// | `hand_over_after` | Never | When a partition moves although its turns still run | Long turns that delay other keys in a deploy |
 /// | `budget_records` | 100,000 | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
 /// | `budget_bytes` | 64 MiB | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |
 /// | `isolated_groups_max` | What the budget and the progress allow | The most isolated keys per partition | A store that cannot keep cursors: 0 turns isolation off |
@@ -81,6 +82,8 @@ pub struct ConsumerSettings {
     commit_every: Option<Duration>,
     #[serde(deserialize_with = "duration")]
     drain_within: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    hand_over_after: Option<Duration>,
     budget_records: Option<u64>,
     budget_bytes: Option<u64>,
     retry_attempts: Option<u32>,
@@ -142,6 +145,7 @@ impl ConsumerBuilder {
             delay_by,
             commit_every,
             drain_within,
+            hand_over_after,
             budget_records,
             budget_bytes,
             retry_attempts,
@@ -179,6 +183,7 @@ impl ConsumerBuilder {
             .with(delay_by, Self::delay_by)
             .with(commit_every, Self::commit_every)
             .with(drain_within, Self::drain_within)
+            .with(hand_over_after, Self::hand_over_after)
             .with(start, Self::start)
             .with(out_of_range, Self::out_of_range)
             .with(absent_key, Self::absent_key_named)

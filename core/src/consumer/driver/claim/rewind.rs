@@ -126,8 +126,10 @@ pub(super) async fn discard(
         return refuse("repeat outputs", "seek this partition to this offset");
     }
     engine.warn(&Warning::IsolationDiscarded { partition, next, why });
+    // The result of a handover would finish records whose predecessors now run again.
+    let rewound = progress.for_repeat().with_marks(|marks| marks.handovers.clear());
     // The cursors still say which retired letters have been replayed.
-    Ok(progress.for_repeat().with_left_by_seek(Some(progress)))
+    Ok(rewound.with_left_by_seek(Some(progress)))
 }
 
 /// Whether retention has deleted finished records among those that would repeat. Progress without a size limit still

@@ -44,6 +44,7 @@ pub(super) async fn preview(
     }
     let committed = |id| engine.locked(|state| state.assignment().last_commit(id)).map(|it| it.0);
     let check = async {
+        check_handovers(engine, change, targets)?;
         let Change::Skip(stored) = change else {
             return check_seek(engine, targets).await.map(|()| None);
         };
@@ -252,6 +253,26 @@ fn success(from: Offset, to: Offset, skipped: Option<SkippedRecord>, is_running:
 fn fail(target: &Target, error: &Error) {
     let is_refusal = matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::TooLarge);
     target.refuse(if is_refusal { NotMoved::Refused } else { NotMoved::Failed }, Some(error));
+}
+
+/// A seek or a skip cannot cancel a turn that runs on an earlier owner.
+fn check_handovers(engine: &Engine, change: &Change, targets: &[Target]) -> Result<(), Error> {
+    let record = match change {
+        Change::Skip(stored) => Some(engine.config.rekeyed(&stored.record)),
+        _ => None,
+    };
+    let now = engine.runtime.now();
+    for Target { id, offset, .. } in targets {
+        let skipped = record.as_ref().map(|it| (it.key(), *offset));
+        if let Some(why) = engine.locked(|state| state.handover_refusal(*id, skipped, now)) {
+            return Err(engine
+                .config
+                .error(ErrorKind::Unsupported)
+                .in_partition(*id)
+                .with_hint(why));
+        }
+    }
+    Ok(())
 }
 
 /// There must be a target.

@@ -37,6 +37,8 @@ pub struct GroupStatus {
     pub attempts: u32,
     /// The worker process that holds the lease on its turn.
     pub worker: Option<String>,
+    /// For a group that is [handed over](GroupCondition::HandedOver), the member on which its turn still runs.
+    pub runs_on: Option<String>,
     /// The last failure of that record, with its sources. It may be truncated.
     pub last_error: Option<String>,
     /// The entry of [`Status::slowdowns`](crate::Status::slowdowns) for its tenant, or else for the consumer.
@@ -184,6 +186,11 @@ pub enum GroupCondition {
     ///
     /// Remedy: If the call hangs, set `turn_timeout`, so that the consumer finds the record that causes it.
     SharingCall,
+    /// Its partition has moved, and its turn [still runs](crate::ConsumerBuilder::hand_over_after) on the member that
+    /// `runs_on` names.
+    ///
+    /// Remedy: None. If the handler hangs, run `procession admin retry KEY --force`.
+    HandedOver,
 }
 
 impl GroupStatus {
@@ -199,6 +206,7 @@ impl GroupStatus {
             head: None,
             attempts: 0,
             worker: None,
+            runs_on: None,
             last_error: None,
             slowdown: None,
             records: 0,
@@ -238,6 +246,7 @@ impl From<GroupState> for GroupCondition {
             GroupState::AtBarrier(_) => Self::AtBarrier,
             GroupState::Redriving => Self::Redriving,
             GroupState::Suspect => Self::Suspect,
+            GroupState::HandedOver => Self::HandedOver,
             GroupState::CrashGuard => Self::CrashGuard,
             GroupState::Postponed { .. } => Self::Postponed,
             GroupState::Delayed { .. } => Self::Delayed,
@@ -261,6 +270,7 @@ impl fmt::Display for GroupCondition {
             Self::Running => "running",
             Self::WaitingForCall => "waiting for a bulk call",
             Self::SharingCall => "sharing a call with other keys",
+            Self::HandedOver => "still running after a handoff",
             Self::BackingOff => "backing off",
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",
@@ -298,6 +308,9 @@ impl fmt::Display for GroupStatus {
             write!(f, " of log \"{}\"", self.log)?;
         }
         write!(f, ": {}", self.state)?;
+        if let Some(member) = &self.runs_on {
+            write!(f, " on member {member:?}")?;
+        }
         if let Some(age) = self.state_age {
             write!(f, " for {age:.0?}")?;
         }

@@ -71,6 +71,9 @@ pub struct Status {
     pub blocked: Vec<GroupStatus>,
     /// Up to ten of the groups that wait [at a barrier](GroupCondition::AtBarrier).
     pub at_barrier: Vec<GroupStatus>,
+    /// Up to ten of the groups whose turns [still run](GroupCondition::HandedOver) although their partition has moved
+    /// from or to this member.
+    pub handed_over: Vec<GroupStatus>,
     /// Up to 100 of the keys that are [paused](crate::Handle::pause_group), whether or not they have records.
     pub paused_groups: Vec<GroupKey>,
     /// Up to ten [tenants](crate::ConsumerBuilder::tenant): first those that wait, then those with the most groups.

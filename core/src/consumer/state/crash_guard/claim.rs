@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::Error;
 use crate::runtime::later;
-use crate::types::{Checkpoint, Claim, Marks, Offset, Progress};
+use crate::types::{Checkpoint, Claim, HandoverMarks, Marks, Offset, Progress};
 
 /// A claim that has lasted this long forgets the unclean stops before it.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(3600);
@@ -257,6 +257,10 @@ impl Guarded {
         let holding = checkpoints.iter().filter(|checkpoint| checkpoint.oldest.held.is_some());
         self.marks.letters = holding.map(|checkpoint| checkpoint.log).collect();
         self.marks.checkpoints = Some(if self.is_disabled() { Vec::new() } else { checkpoints });
+    }
+
+    pub(super) fn set_handovers(&mut self, handovers: HandoverMarks) {
+        self.marks.handovers = handovers;
     }
 
     pub(super) const fn require_snapshot(&mut self) {

@@ -34,7 +34,7 @@ use crate::Error;
 use crate::executor::TurnId;
 use crate::runtime::later;
 use crate::store::Key;
-use crate::types::{Checkpoint, Claim, Marks, Offset, PartitionId, Progress};
+use crate::types::{Checkpoint, Claim, HandoverMarks, Marks, Offset, PartitionId, Progress};
 
 /// The most marked turns that wait or run, not counting slow ones. After a crash they run one at a time.
 const PLACES_MAX: usize = 64;
@@ -349,6 +349,13 @@ impl<T> CrashGuard<T> {
     pub(super) fn set_checkpoints(&mut self, claim: Claim, checkpoints: Vec<Checkpoint>) {
         if let Some(guarded) = find(&mut self.claims, claim) {
             guarded.set_checkpoints(checkpoints);
+        }
+    }
+
+    /// Sets the marks of handovers for the next snapshot.
+    pub(super) fn set_handovers(&mut self, claim: Claim, handovers: HandoverMarks) {
+        if let Some(guarded) = find(&mut self.claims, claim) {
+            guarded.set_handovers(handovers);
         }
     }
 

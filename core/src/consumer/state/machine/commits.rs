@@ -98,13 +98,15 @@ impl State {
         let current = new.as_ref().filter(|_| self.config.options.exactly_once).cloned();
         // A transaction is fenced by its progress, so a redrive's outputs need one although it has not changed.
         let is_needed = self.config.options.exactly_once && self.unsent_in(partition) > 0;
+        let handed_over = self.handed_over_in(claim);
         let progress = match &mut self.crash_guard {
             None => new.filter(fits)?,
             Some(guard) => {
                 guard.set_checkpoints(claim, self.dead_letters.checkpoints(partition));
+                guard.set_handovers(claim, self.incoming.marks(partition));
                 let drained = self.assignment.is_draining(partition)
-                    && self.executor.revoke(claim, Revoke::Drain) == 0;
-                if self.assignment.is_cancelled(claim) {
+                    && self.executor.revoke(claim, Revoke::Drain) == handed_over;
+                if self.assignment.is_cancelled(claim) || handed_over > 0 {
                     guard.drain_expired(partition);
                 }
                 if is_needed {
@@ -149,6 +151,7 @@ impl State {
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
         self.barriers.committed(*claim, progress.next);
+        self.handovers_committed(*claim, progress, now, effects);
         self.summary.commits += 1;
         effects.wake_workers = true;
         if self.assignment.committed(*claim, progress.next, now)

@@ -100,6 +100,7 @@ impl State {
             self.return_turn(&turn, now, effects);
             effects.wake_workers = true;
         }
+        self.return_held_turns(now, effects);
         while self.return_redrive(true, now, effects) {}
     }
 

@@ -42,8 +42,10 @@ impl State {
         let claim = turn.claim();
         self.last_delivery_end = Some(now);
         self.retries.judged((claim, turn.offset()));
-        let mut late = (!self.assignment.owns(claim)).then_some(ErrorKind::Fenced);
-        if self.lifecycle.is_drained() || self.lifecycle.is_closed() {
+        let is_handed_over = self.is_handed_over(turn.id());
+        let mut late =
+            (!self.assignment.owns(claim) && !is_handed_over).then_some(ErrorKind::Fenced);
+        if self.lifecycle.is_drained() && !is_handed_over || self.lifecycle.is_closed() {
             // The last commit may have begun. The caller gets an error and may undo its effect, so the record
             // must not count as done.
             (ended.verdict, ended.end) = (Verdict::again(now, false), TurnEnd::Cancelled);

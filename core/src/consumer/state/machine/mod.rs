@@ -10,6 +10,7 @@ mod crashes;
 mod delays;
 mod deliveries;
 mod failures;
+mod handovers;
 mod lagging;
 mod ordering_keys;
 mod outages;
@@ -56,6 +57,7 @@ use super::dependency::Dependency;
 use super::effects::Effects;
 use super::executor::Executor;
 use super::failed_groups::FailedGroups;
+use super::handovers::{Incoming, Outgoing};
 use super::hidden::Hidden;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
@@ -75,7 +77,7 @@ use super::waits::Waits;
 use super::windows::Windows;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
-use crate::executor::{Load, Turn};
+use crate::executor::{Load, Order, Turn};
 use crate::membership::{DrainState, Seat};
 use crate::output::Targets;
 use crate::signal::Signal;
@@ -107,8 +109,12 @@ pub(crate) struct State {
     running: RunningTurns,
     reloads: Reloads,
     seeks: Seeks,
+    outgoing: Outgoing,
+    incoming: Incoming,
+    /// The turns whose keys still run on an earlier owner.
+    held_turns: Vec<Turn>,
     dead_letters: DeadLetterState,
-    /// `None` if every policy stops the consumer, as a crash does anyway.
+    /// `None` if every policy stops the consumer, as a crash does anyway, and no handover needs its marks.
     crash_guard: Option<CrashGuard<Turn>>,
     /// `None` if the consumer has declared none.
     outputs: Option<Box<Outputs>>,
@@ -144,18 +150,10 @@ impl State {
         lease_released: Arc<Signal>,
     ) -> Self {
         let (options, logs) = (&config.options, &config.dead_letter_logs);
-        let crashes_max = options.retry.crashes_max();
-        let guard = || {
-            CrashGuard::new(
-                crashes_max,
-                options.budget.records,
-                options.progress_bytes_max,
-                logs.len(),
-            )
-            .for_newest(options.keeps_newest)
-        };
         let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
         let order = executor.ordering();
+        let is_plain = matches!(executor, Executor::Default(_)) && order == Order::PerGroup;
+        let guards = options.guards() || options.hand_over_after.is_some();
         let outputs = || {
             let targets = Targets {
                 subscription: Arc::clone(&config.subscription),
@@ -193,8 +191,18 @@ impl State {
             running: RunningTurns::default(),
             reloads: Reloads::default(),
             seeks: Seeks::default(),
+            outgoing: Outgoing::new(
+                options.hand_over_after,
+                options.ordering_id(),
+                config.member(),
+            ),
+            incoming: Incoming::new(
+                is_plain.then(|| options.ordering_id()),
+                options.tenant.clone(),
+            ),
+            held_turns: Vec::new(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
-            crash_guard: options.guards().then(guard),
+            crash_guard: guards.then(|| new_guard(&config)),
             outputs: (!options.outputs.is_empty()).then(outputs),
             suspect_lease: SuspectLease::new(process, lease_released),
             dropped_claims: DroppedClaims::of(process),
@@ -322,4 +330,11 @@ impl State {
         self.commits.request_now();
         effects.wake_driver = true;
     }
+}
+
+fn new_guard(config: &Config) -> CrashGuard<Turn> {
+    let (options, logs) = (&config.options, config.dead_letter_logs.len());
+    let (crashes_max, records_max) = (options.retry.crashes_max(), options.budget.records);
+    CrashGuard::new(crashes_max, records_max, options.progress_bytes_max, logs)
+        .for_newest(options.keeps_newest)
 }

@@ -100,6 +100,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Claim, Error> {
         let skipped = progress.skipped();
+        self.own_handovers(claim, &progress);
         if let Some(guard) = &mut self.crash_guard {
             guard.inherit(claim.partition, &key, self.dropped_claims);
         }
@@ -239,7 +240,7 @@ impl State {
         effects: &mut Effects,
     ) {
         if self.lifecycle.is_running() {
-            self.seeks.add_zombies(partition, self.running.of(partition).map(|(turn, _)| turn));
+            self.add_zombies(partition);
         }
         self.end_claims(&[partition], !self.lifecycle.is_running(), now, effects);
     }
@@ -308,6 +309,8 @@ impl State {
         self.retries.release(claim);
         self.dependency.release(claim.partition);
         self.commits.release(claim);
+        self.outgoing.release(claim);
+        self.incoming.release(partition);
         if let Some(outputs) = &mut self.outputs {
             outputs.release(partition);
             // A dead letter may have waited for them.
@@ -319,10 +322,11 @@ impl State {
         open
     }
 
-    /// Starts no more turns of the claim, and returns how many are open.
+    /// Starts no more turns of the claim, and returns how many are open and not handed over.
     pub(super) fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
         let zombies = self.seeks.zombies_in(claim.partition);
-        self.dead_letters.revoke(claim, how) + self.executor.revoke(claim, how) + zombies
+        let open = self.executor.revoke(claim, how).saturating_sub(self.handed_over_in(claim));
+        self.dead_letters.revoke(claim, how) + open + zombies
     }
 
     /// The last turn of a draining claim has ended in one executor; the other may still have some.
@@ -351,6 +355,8 @@ impl State {
         let claim = self.assignment.claim(partition);
         let progress = claim.and_then(|claim| self.executor.progress(claim));
         let progress = progress.filter(|it| !self.config.options.overflows(it));
+        // The executor's progress lacks the marks of handovers.
+        let progress = progress.filter(|_| !self.incoming.is_marked(partition));
         let progress = progress.filter(|_| self.is_progress_separable(partition));
         Drained { partition, claim, progress, open }
     }
@@ -364,7 +370,7 @@ impl State {
     /// Turns that outlived the shutdown. Their partitions are no longer known, so the next owner of any
     /// partition waits for the seat, which is dropped with the last of them.
     fn orphaned_turns(&self) -> usize {
-        if self.lifecycle.is_drained() { self.open_turns() } else { 0 }
+        if self.lifecycle.is_drained() { self.undrained_turns() } else { 0 }
     }
 }
 

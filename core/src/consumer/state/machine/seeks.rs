@@ -128,7 +128,7 @@ impl State {
         self.release(&kept, now, effects);
         let claims: Vec<_> = kept.iter().copied().zip(claim(&kept)).collect();
         for (id, claim) in &claims {
-            self.seeks.add_zombies(*id, self.running.of(*id).map(|(turn, _)| turn));
+            self.add_zombies(*id);
             self.assignment.assign_in_flight(*id, claim.clone());
         }
         claims

@@ -52,7 +52,8 @@ impl State {
             (
                 HealthProblem::SessionLost,
                 self.assignment.was_assigned()
-                    && self.seat.as_ref().is_some_and(|seat| !seat.live()),
+                    && self.seat.as_ref().is_some_and(|seat| !seat.live())
+                    && !(self.lifecycle.is_drained() && self.has_handovers()),
             ),
             (
                 HealthProblem::PartitionsUnread,
@@ -160,6 +161,7 @@ impl State {
             oldest: describe(overview.oldest.into_iter().chain(awaited).collect()),
             blocked: describe(self.waits.blocked().take(TOP_GROUPS).cloned().collect()),
             at_barrier: describe(self.barriers.waiters().take(TOP_GROUPS).map(|it| it.0).collect()),
+            handed_over: describe(self.handed_over_scopes(now.0).take(TOP_GROUPS).collect()),
             paused_groups: self
                 .admission
                 .paused_groups()
@@ -255,6 +257,7 @@ impl State {
             (status.attempts, status.records) = (explain.attempts, explain.records as u64);
             status.isolated = explain.cursor.is_some();
         }
+        self.add_handover(&mut status, now);
         let letters = self.dead_letters.letters_of(scope);
         if status.head.is_some() || letters.as_ref().is_some_and(|it| it.is_redriving) {
             let slowdown = |tenant| self.dependency.slowdown(tenant, now);
@@ -283,7 +286,8 @@ impl State {
             owned.iter().filter(|partition| self.failed_groups.is_waiting(&scope(partition)));
         // Under an order per partition, every partition would answer for every key.
         let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
-        let mut scopes = Vec::new();
+        let mut scopes: Vec<_> =
+            self.own_handed_over().filter(|it| it.key.as_ref() == Some(key)).collect();
         for scope in failed.chain(routed).chain(others).map(scope) {
             let is_known = self.executor.explain(&scope).is_some()
                 || self.dead_letters.letters_of(&scope).is_some();

@@ -151,6 +151,7 @@ impl State {
     fn starts_unchecked(&self, turn: &Turn) -> bool {
         !turn.is_redriven()
             && self.barriers.is_empty()
+            && self.incoming.is_idle()
             && self.short_turns.is_empty()
             && !self.admission.may_defer()
             && !self.dependency.has_failures()
@@ -166,6 +167,7 @@ impl State {
             return None;
         }
         let turn = self.pass_barriers(turn, false, now, effects)?;
+        let turn = self.pass_handovers(turn, now, effects)?;
         // A filtered record runs no handler, so none of the waits below applies to it.
         let turn = self.finish_filtered(turn, now, effects)?;
         // A record that is not due must not be given up in an outage, or become a probe.
@@ -233,6 +235,9 @@ impl State {
         if self.outputs.is_some() {
             self.close_outputs(&mut ended, now, effects);
         }
+        if !self.outgoing.is_idle() {
+            self.end_turn_for_handovers(&mut ended, now, effects);
+        }
         let progressed = ended.verdict.terminal > 0;
         self.note_result(&ended, now, effects);
         if !self.seeks.ignores_turns() {
@@ -292,7 +297,8 @@ impl State {
     #[inline]
     pub(super) fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
         self.dead_letters.note_turn_ended();
-        effects.wake_driver |= self.dead_letters.take_job_wake_up();
+        // A handover may have waited for this turn's dead letter.
+        effects.wake_driver |= self.dead_letters.take_job_wake_up() || !self.outgoing.is_idle();
         self.failed_groups.note_change();
         if completed.progressed {
             effects.wake_driver |= self.commits.mark_dirty();

@@ -18,6 +18,8 @@ pub(in crate::consumer::state) enum Wait {
     Oversized,
     /// Its dead letters are being redriven, or a redriven record has reserved it.
     Redrive,
+    /// An earlier owner of its partition still runs its turn.
+    HandedOver,
     /// The consumer or its partition is paused.
     Paused,
     GroupPaused,
@@ -97,7 +99,7 @@ impl Wait {
                 means: KeptTurn { stops_retry_clock: true },
             },
             // Its records are expected to run when the wait ends. A probe can reach only the records that are read.
-            Self::GroupPaused | Self::Circuit | Self::Tenant => Rules {
+            Self::HandedOver | Self::GroupPaused | Self::Circuit | Self::Tenant => Rules {
                 may_isolate: true,
                 may_park: false,
                 // `Dependency::standstill` already takes outages out of the retry time.
@@ -131,6 +133,7 @@ impl Wait {
             Self::Failed | Self::Oversized => blocked,
             Self::Redrive => GroupState::Redriving,
             Self::Paused | Self::GroupPaused => GroupState::Paused,
+            Self::HandedOver => GroupState::HandedOver,
             Self::Circuit => GroupState::CircuitOpen,
             Self::Tenant => GroupState::TenantLimit,
             Self::CrashMark => GroupState::Committing,

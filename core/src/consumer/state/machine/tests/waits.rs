@@ -12,9 +12,10 @@ use crate::consumer::report::GroupCondition;
 use crate::consumer::state::fixtures::{scope, stored};
 use crate::consumer::state::waits::Wait;
 use crate::consumer::state::{Applies, PauseTarget, RedriveJob, WriteResult};
+use crate::controls::handover::{Name, Place};
 use crate::dead_letter::{CommandTarget, ControlRecord, Letter};
 use crate::executor::{BarrierWait, GroupState, Hold};
-use crate::types::{LetterKind, Marks, Partition, Record, TenantRule, Timestamp};
+use crate::types::{Epoch, LetterKind, Marks, Partition, Record, TenantRule, Timestamp};
 use crate::{
     Appending, Barrier, Batch, Budget, Chunk, Durability, Error, Log, LogInfo, LogUuid, Position,
     RoutingEpoch, SipRouter, Version, Want,
@@ -43,6 +44,7 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
         Failed,
         Oversized,
         Redrive,
+        HandedOver,
         Paused,
         GroupPaused,
         Circuit,
@@ -62,6 +64,9 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             Wait::Redrive => {
                 let (state, _) = redriving(failed(Policy::park(UnusedLog), now), now);
                 (state, GroupState::Redriving, GroupCondition::Redriving, 0)
+            }
+            Wait::HandedOver => {
+                (handed_over(now), GroupState::HandedOver, GroupCondition::HandedOver, 0)
             }
             Wait::Paused => {
                 let state = paused(&PauseTarget::Partition(PARTITION), now);
@@ -133,6 +138,15 @@ fn at_barrier(now: Instant) -> State {
     let mut state = state(Policy::Stop, now);
     let barrier = Barrier::after_record(Offset::ZERO, BARRIER.partition, BARRIER.offset);
     state.add_barriers(CLAIM, vec![(barrier, Applies::Record(Some("a".into()), None))]);
+    state
+}
+
+fn handed_over(now: Instant) -> State {
+    let mut state = state(Policy::Stop, now);
+    let place = Place { log: key().log, partition: PARTITION.partition };
+    let name = Name { place, epoch: Epoch::FIRST };
+    let entries = [(name.to_string(), "1 1 45000 0 old runs,0,2000,=a".to_owned())].into();
+    state.load_handovers(&entries, now, now, &mut Effects::default());
     state
 }
 

@@ -20,4 +20,8 @@ impl Fence for ClockFence {
     async fn raise(&self, _: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         Ok(epoch.max(self.0))
     }
+
+    fn rejects(&self) -> bool {
+        false
+    }
 }

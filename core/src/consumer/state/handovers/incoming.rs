@@ -1,0 +1,409 @@
+//! The member that owns a partition whose earlier owners still run turns. Every member does this, whatever its settings.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::RETRY_AFTER;
+use crate::controls::handover::{Entry, Group, LEASE, Name, Place, TurnState};
+use crate::runtime::later;
+use crate::sorted_map::SortedMap;
+use crate::types::{
+    Claim, Epoch, HandoverMarks, LogUuid, Offset, PartitionId, Progress, TenantRule, Timestamp,
+};
+
+/// Any member removes the entry of a log that it does not read after this long, because that log may be gone.
+const ORPHANED_AFTER: Duration = Duration::from_secs(3600);
+/// An entry that a load still shows this long after its removal is removed again.
+const REMOVE_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+pub(in crate::consumer::state) struct Incoming {
+    /// The rule that assigns records to groups here. `None` with another order or a custom executor.
+    ordering: Option<u32>,
+    tenants: Option<TenantRule>,
+    entries: BTreeMap<Name, Seen>,
+    claims: SortedMap<PartitionId, Claimed>,
+    /// Some claim has results. Those of an expired entry outlast it.
+    has_results: bool,
+    /// When the last load began.
+    loaded_at: Option<Instant>,
+    /// No load for an expiry begins earlier. `None` while one is in flight.
+    load_at: Option<Option<Instant>>,
+}
+
+struct Seen {
+    entry: Entry,
+    /// When a load first showed this renewal.
+    since: Instant,
+    /// A load that began a whole lease later has shown no newer one.
+    is_expired: bool,
+    removed_at: Option<Instant>,
+}
+
+struct Claimed {
+    epoch: Epoch,
+    place: Place,
+    /// The marks of the next commit.
+    marks: HandoverMarks,
+    /// The marks of the last commit, or of the claim.
+    durable_marks: HandoverMarks,
+    /// The progress with those marks, if there are any.
+    durable: Progress,
+    /// The last offset of each group that an earlier owner has finished, until a commit covers it.
+    results: BTreeMap<Group, Offset>,
+}
+
+/// What becomes of a group's next turn.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::consumer::state) enum Passage {
+    Run,
+    Hold,
+    /// Its records up to this offset are finished.
+    Finished(Offset),
+}
+
+/// A turn that an earlier owner runs.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::consumer::state) struct Elsewhere<'a> {
+    pub(in crate::consumer::state) group: &'a Group,
+    pub(in crate::consumer::state) member: &'a str,
+    pub(in crate::consumer::state) head: Offset,
+    pub(in crate::consumer::state) age: Duration,
+}
+
+/// What a load or a commit has changed.
+#[derive(Debug, Default)]
+pub(in crate::consumer::state) struct Changes {
+    /// A held turn may now run or finish.
+    pub(in crate::consumer::state) frees_keys: bool,
+    pub(in crate::consumer::state) changes_marks: bool,
+    /// The owned partitions with an entry that has just expired, and that entry's member.
+    pub(in crate::consumer::state) expired: Vec<(PartitionId, String)>,
+}
+
+impl Incoming {
+    pub(in crate::consumer::state) fn new(
+        ordering: Option<u32>,
+        tenants: Option<TenantRule>,
+    ) -> Self {
+        let (entries, claims) = (BTreeMap::new(), SortedMap::new());
+        Self {
+            ordering,
+            tenants,
+            entries,
+            claims,
+            has_results: false,
+            loaded_at: None,
+            load_at: Some(None),
+        }
+    }
+
+    /// Whether every turn may run, and no entry needs a timer.
+    #[inline]
+    pub(in crate::consumer::state) fn is_idle(&self) -> bool {
+        self.entries.is_empty() && !self.has_results
+    }
+
+    /// Applies a load of the stored controls that `began` then.
+    pub(in crate::consumer::state) fn load(
+        &mut self,
+        stored: &BTreeMap<String, String>,
+        began: Instant,
+        now: Instant,
+    ) -> Changes {
+        let mut loaded = Changes::default();
+        self.loaded_at = Some(began);
+        let stored: BTreeMap<_, _> =
+            stored.iter().filter_map(|(name, value)| Some((Name::parse(name)?, value))).collect();
+        let before = self.entries.len();
+        // An entry that is lost while a claim relies on it holds its keys until it returns or expires.
+        self.entries.retain(|name, _| {
+            stored.contains_key(name) || self.claims.values().any(|it| it.relies_on(*name))
+        });
+        loaded.frees_keys = self.entries.len() < before;
+        for (name, value) in stored {
+            let entry = Entry::parse(value);
+            // A write that had failed can still arrive after a later one.
+            if self.entries.get(&name).is_none_or(|old| entry.renewal > old.entry.renewal) {
+                let seen = Seen { entry, since: now, is_expired: false, removed_at: None };
+                self.entries.insert(name, seen);
+                loaded.frees_keys = true;
+            }
+        }
+        for (name, seen) in &mut self.entries {
+            if !seen.is_expired && seen.expires_at() <= began {
+                seen.is_expired = true;
+                loaded.frees_keys = true;
+                let owner = self.claims.iter().find(|(_, it)| it.place == name.place);
+                if let Some((id, _)) = owner.filter(|_| seen.entry.is_running()) {
+                    loaded.expired.push((*id, seen.entry.member.clone()));
+                }
+            }
+        }
+        for id in self.claims.keys().copied().collect::<Vec<_>>() {
+            loaded.changes_marks |= self.settle(id);
+        }
+        loaded
+    }
+
+    /// Why a claim with these marks must hold its whole partition, if it must. The claim first loaded the controls at
+    /// `since`.
+    pub(in crate::consumer::state) fn obstacle(
+        &self,
+        place: Place,
+        marks: &HandoverMarks,
+        since: Instant,
+    ) -> Option<String> {
+        let is_missing = |epoch: &Epoch| !self.entries.contains_key(&Name { place, epoch: *epoch });
+        // A member that still runs turns writes its entry again within that time.
+        if marks.keys().any(is_missing) && self.loaded_at < Some(later(since, LEASE)) {
+            return Some(format!(
+                "an earlier owner has handed turns over, but the stored controls do not list them; waiting up to \
+                 {LEASE:?} for that member; check that all members have the same log for `controls`"
+            ));
+        }
+        let mut foreign = self.of(place).filter(|(_, it)| !self.is_usable(&it.entry) && it.holds());
+        foreign.next().map(|(_, it)| {
+            format!(
+                "member {:?} still runs turns under another ordering key, order or executor; waiting for all of them",
+                it.entry.member
+            )
+        })
+    }
+
+    /// Takes over a partition with its committed progress.
+    pub(in crate::consumer::state) fn own(
+        &mut self,
+        claim: Claim,
+        place: Place,
+        progress: &Progress,
+    ) {
+        let marks = progress.handovers();
+        let claimed = Claimed {
+            epoch: claim.epoch,
+            place,
+            durable: if marks.is_empty() { Progress::default() } else { progress.clone() },
+            durable_marks: marks.clone(),
+            marks,
+            results: BTreeMap::new(),
+        };
+        self.claims.insert(claim.partition, claimed);
+        self.settle(claim.partition);
+    }
+
+    pub(in crate::consumer::state) fn release(&mut self, partition: PartitionId) {
+        self.claims.remove(&partition);
+        self.note_results();
+    }
+
+    fn note_results(&mut self) {
+        self.has_results = self.claims.values().any(|it| !it.results.is_empty());
+    }
+
+    /// Adds the mark of this claim's own handover. Returns false if the claim has ended.
+    pub(in crate::consumer::state) fn mark(&mut self, claim: Claim, ends_at: Timestamp) -> bool {
+        let claimed = self.claims.get_mut(&claim.partition).filter(|it| it.epoch == claim.epoch);
+        claimed.map(|it| it.marks.insert(claim.epoch, ends_at)).is_some()
+    }
+
+    /// The marks for the partition's next commit.
+    pub(in crate::consumer::state) fn marks(&self, partition: PartitionId) -> HandoverMarks {
+        self.claims.get(&partition).map(|it| it.marks.clone()).unwrap_or_default()
+    }
+
+    /// Whether the partition has marks or results, or had marks at its last commit.
+    pub(in crate::consumer::state) fn is_marked(&self, partition: PartitionId) -> bool {
+        let claimed = self.claims.get(&partition);
+        claimed.is_some_and(|it| {
+            !(it.marks.is_empty() && it.durable_marks.is_empty() && it.results.is_empty())
+        })
+    }
+
+    /// This progress is durable.
+    pub(in crate::consumer::state) fn committed(
+        &mut self,
+        claim: Claim,
+        progress: &Progress,
+    ) -> Changes {
+        let claimed = self.claims.get_mut(&claim.partition).filter(|it| it.epoch == claim.epoch);
+        let Some(claimed) = claimed else { return Changes::default() };
+        let before = std::mem::replace(&mut claimed.durable_marks, progress.handovers());
+        let frees_keys = !before.keys().eq(claimed.durable_marks.keys());
+        claimed.durable = progress.clone();
+        Changes { frees_keys, changes_marks: self.settle(claim.partition), expired: Vec::new() }
+    }
+
+    /// Decides about the group's turn that begins at `head`.
+    pub(in crate::consumer::state) fn passage(
+        &self,
+        partition: PartitionId,
+        group: &Group,
+        head: Offset,
+    ) -> Passage {
+        let Some(claimed) = self.claims.get(&partition) else { return Passage::Run };
+        let finished = claimed.results.get(group).copied();
+        let holds = |(epoch, seen): (Epoch, &Seen)| {
+            // Until the mark is gone, the next owner would apply a late result to records that have run again here.
+            let is_being_voided =
+                claimed.durable_marks.contains_key(&epoch) && !claimed.marks.contains_key(&epoch);
+            match seen.entry.turns.get(group) {
+                Some(TurnState::Running { .. }) => !seen.is_expired || is_being_voided,
+                Some(TurnState::Finished { through }) => {
+                    is_being_voided && head <= *through && finished < Some(*through)
+                }
+                None => false,
+            }
+        };
+        match finished {
+            _ if self.of(claimed.place).any(holds) => Passage::Hold,
+            Some(through) if head <= through => Passage::Finished(through),
+            _ => Passage::Run,
+        }
+    }
+
+    /// The turns of a partition that still run on other members, or under an earlier claim of this one.
+    pub(in crate::consumer::state) fn elsewhere(
+        &self,
+        place: Place,
+        now: Instant,
+    ) -> impl Iterator<Item = Elsewhere<'_>> {
+        self.of(place).filter(|(_, seen)| !seen.is_expired).flat_map(move |(_, seen)| {
+            seen.entry.turns.iter().filter_map(move |(group, state)| {
+                let TurnState::Running { head, age } = *state else { return None };
+                let age = age.saturating_add(now.saturating_duration_since(seen.since));
+                Some(Elsewhere { group, member: &seen.entry.member, head, age })
+            })
+        })
+    }
+
+    /// The renewal of the entry with this name, or 0.
+    pub(in crate::consumer::state) fn renewal(&self, name: Name) -> u64 {
+        self.entries.get(&name).map_or(0, |it| it.entry.renewal)
+    }
+
+    /// The entries to remove now. `reads` says whether a log is one of this member's.
+    pub(in crate::consumer::state) fn take_removals(
+        &mut self,
+        reads: impl Fn(LogUuid) -> bool,
+        now: Instant,
+    ) -> Vec<Name> {
+        let names = self.entries.keys().copied();
+        let is_due = |name: &Name| self.removes_at(*name, &reads).is_some_and(|at| at <= now);
+        let due: Vec<_> = names.filter(is_due).collect();
+        for (_, seen) in self.entries.iter_mut().filter(|(name, _)| due.contains(name)) {
+            seen.removed_at = Some(now);
+        }
+        due
+    }
+
+    /// Whether to load the controls now, because only a load can show an expiry. If so, a call of
+    /// [`load_ended`](Self::load_ended) must follow.
+    pub(in crate::consumer::state) fn take_load(&mut self, now: Instant) -> bool {
+        let is_due = self.loads_at().is_some_and(|at| at <= now);
+        if is_due {
+            self.load_at = None;
+        }
+        is_due
+    }
+
+    pub(in crate::consumer::state) fn load_ended(&mut self, now: Instant) {
+        self.load_at = Some(Some(later(now, RETRY_AFTER)));
+    }
+
+    /// The first time after `now` at which something is due.
+    pub(in crate::consumer::state) fn next_at(
+        &self,
+        reads: impl Fn(LogUuid) -> bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let removals = self.entries.keys().filter_map(|name| self.removes_at(*name, &reads));
+        removals.chain(self.loads_at()).filter(|at| *at > now).min()
+    }
+
+    fn loads_at(&self) -> Option<Instant> {
+        let not_before = self.load_at?;
+        let expiry =
+            self.entries.values().filter(|it| !it.is_expired).map(Seen::expires_at).min()?;
+        Some(not_before.map_or(expiry, |at| at.max(expiry)))
+    }
+
+    /// An owner removes an entry once its mark is durably gone, so a mark without an entry means that the entry is lost.
+    fn removes_at(&self, name: Name, reads: impl Fn(LogUuid) -> bool) -> Option<Instant> {
+        let seen = self.entries.get(&name)?;
+        let at = match self.claims.values().find(|it| it.place == name.place) {
+            Some(claimed) if claimed.relies_on(name) => return None,
+            Some(claimed) if name.epoch < claimed.epoch && !seen.entry.is_running() => seen.since,
+            // Epochs start again when the progress is deleted, so an expired entry may have a higher one.
+            Some(_) if seen.is_expired => seen.since,
+            None if seen.is_expired && !reads(name.place.log) => later(seen.since, ORPHANED_AFTER),
+            _ => return None,
+        };
+        Some(seen.removed_at.map_or(at, |last| later(last, REMOVE_AGAIN_AFTER)))
+    }
+
+    /// Takes the results that count, and drops the marks that are spent or void. Returns whether it has dropped one.
+    fn settle(&mut self, partition: PartitionId) -> bool {
+        let Some(claimed) = self.claims.get_mut(&partition) else { return false };
+        let Claimed { epoch: own, place, marks, durable, results, .. } = claimed;
+        let is_committed = |group: &Group, through: Offset| {
+            durable.of_group(group.key(), self.tenants.as_ref()).covers(through)
+        };
+        let before = marks.len();
+        marks.retain(|epoch, _| {
+            if epoch == own {
+                return true;
+            }
+            let seen = self.entries.get(&Name { place: *place, epoch: *epoch });
+            let Some(seen) = seen.filter(|it| is_usable(self.ordering, &it.entry)) else {
+                return false;
+            };
+            let mut has_uncommitted = false;
+            for (group, state) in &seen.entry.turns {
+                if let TurnState::Finished { through } = *state
+                    && !is_committed(group, through)
+                {
+                    has_uncommitted = true;
+                    let known = results.entry(group.clone()).or_default();
+                    *known = through.max(*known);
+                }
+            }
+            // An expiry is final, because the records of the keys that were running now run here.
+            if seen.entry.is_running() { !seen.is_expired } else { has_uncommitted }
+        });
+        results.retain(|group, through| !is_committed(group, *through));
+        let has_dropped = marks.len() < before;
+        self.note_results();
+        has_dropped
+    }
+
+    fn of(&self, place: Place) -> impl Iterator<Item = (Epoch, &Seen)> {
+        let names = Name { place, epoch: Epoch::FIRST }..=Name { place, epoch: Epoch::LAST };
+        self.entries.range(names).map(|(name, seen)| (name.epoch, seen))
+    }
+
+    fn is_usable(&self, entry: &Entry) -> bool {
+        is_usable(self.ordering, entry)
+    }
+}
+
+/// Whether the entry's groups are those of a member with this ordering.
+fn is_usable(ordering: Option<u32>, entry: &Entry) -> bool {
+    ordering.is_some() && ordering == entry.ordering
+}
+
+impl Seen {
+    fn expires_at(&self) -> Instant {
+        later(self.since, self.entry.lease)
+    }
+
+    fn holds(&self) -> bool {
+        !self.is_expired && self.entry.is_running()
+    }
+}
+
+impl Claimed {
+    fn relies_on(&self, name: Name) -> bool {
+        name.place == self.place
+            && (self.marks.contains_key(&name.epoch)
+                || self.durable_marks.contains_key(&name.epoch))
+    }
+}
