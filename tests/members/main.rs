@@ -17,6 +17,7 @@ mod first_reads;
 mod following;
 mod gates;
 mod handoffs;
+mod handovers;
 mod names;
 mod real_threads;
 mod sessions;

@@ -37,6 +37,7 @@ fn marks() -> Marks {
         fingerprint: Fingerprint::read(&[7; 9]),
         left_by_seek: Some(progress(2, &[(4, 5)])),
         committer: Some(Epoch::FIRST),
+        handovers: [(Epoch::FIRST, super::Timestamp::from_millis(9000))].into(),
         others: [(200, Bytes::from_static(b"newer"))].into(),
     }
 }
