@@ -164,8 +164,21 @@ pub enum Observed<'a> {
     Dropped {
         /// The claim that ended.
         holding: Holding<'a>,
-        /// Whether all its turns have ended.
+        /// Whether all its turns have ended, or were [handed over](Self::HandedOver).
         drained: bool,
+    },
+    /// The claim's open turns keep running after it is [dropped](Self::Dropped), and later owners
+    /// hold back their groups; see [`hand_over_after`](crate::ConsumerBuilder::hand_over_after).
+    /// Only this member reports their [end](Self::Ended), under this claim.
+    HandedOver {
+        /// The claim.
+        holding: Holding<'a>,
+    },
+    /// The lease of turns that were handed over has expired, so their groups may run again. Each
+    /// member that notices it reports it.
+    HandoverExpired {
+        /// The claim that handed them over, which is usually another member's.
+        holding: Holding<'a>,
     },
     /// A record's turn starts. The records of a batch are reported in sequence: each begins after
     /// the previous one has ended.

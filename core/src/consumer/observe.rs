@@ -3,6 +3,7 @@
 
 use super::attempt::{Ended, Running};
 use super::config::Config;
+use crate::controls::handover::Name;
 use crate::log::Chunk;
 use crate::observe::{Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, Spot, TurnEnd};
 use crate::types::{Claim, GroupKey, LetterKind, Offset, Progress, Stored};
@@ -26,6 +27,17 @@ pub(crate) fn observe(config: &Config, claim: Claim, emit: impl FnOnce(&Events<'
     emit(&Events { observer, holding });
 }
 
+/// Call this before a group of that handover can start.
+pub(crate) fn handover_expired(config: &Config, Name { place, epoch }: Name) {
+    if let Some(observer) = config.options.observing.get()
+        && config.reads_log(place.log)
+    {
+        let subscription = &config.subscription;
+        let holding = Holding { subscription, log: place.log, partition: place.partition, epoch };
+        observer.observe(&Observed::HandoverExpired { holding });
+    }
+}
+
 /// Marks the start of a request to the store.
 pub(crate) fn asking(config: &Config) -> Asked {
     config.options.observing.get().map_or_else(Asked::default, Observer::asking)
@@ -38,6 +50,10 @@ impl Events<'_> {
 
     pub(crate) fn dropped(&self, drained: bool) {
         self.observer.observe(&Observed::Dropped { holding: self.holding, drained });
+    }
+
+    pub(crate) fn handed_over(&self) {
+        self.observer.observe(&Observed::HandedOver { holding: self.holding });
     }
 
     pub(crate) fn moved(&self, to: Offset) {

@@ -92,6 +92,15 @@ pub enum Parting {
     ParkGroup,
 }
 
+/// The field `handover` of a `drop`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handover {
+    /// The claim's open turns keep running, and later owners must wait for them.
+    Running,
+    /// The lease of that epoch's turns has ended. Any member may write this.
+    Expired,
+}
+
 /// One event of a history.
 ///
 /// The type parameters allow strings and keys to be owned (the default) or borrowed from the line.

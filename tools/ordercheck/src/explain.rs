@@ -1,6 +1,7 @@
 //! Describes events in words.
 
-use crate::event::{Applied, Event, Parting, Place, Verdict};
+use crate::event::{Applied, Event, Handover, Parting, Place, Verdict};
+use crate::parse::parse_all;
 use crate::report::shown;
 
 /// Whether an event is relevant to a group: it names the group, a member, or one of `partitions`.
@@ -30,6 +31,21 @@ pub fn partition(event: &Event) -> Option<i64> {
         Event::Stored { partition, .. } | Event::Route { partition, .. } => Some(*partition),
         Event::Begin { place, .. } | Event::Effect { place, .. } => Some(place.partition),
         _ => None,
+    }
+}
+
+/// Like [`explain`], and also describes the `handover` field of the event's `line` in the history.
+pub fn explain_line(event: &Event, line: &str) -> String {
+    let Event::Drop { sub, partition, owner, .. } = event else { return explain(event) };
+    match parse_all(0, line).ok().and_then(|(.., extra)| extra.handover) {
+        None => explain(event),
+        Some(Handover::Running) => format!("{}; its open turns keep running", explain(event)),
+        Some(Handover::Expired) => {
+            let (member, sub, epoch) = (word(&owner.member), word(sub), owner.epoch);
+            format!(
+                "{member} finds the handover of partition {partition} for {sub}, epoch {epoch}, expired"
+            )
+        }
     }
 }
 

@@ -155,7 +155,8 @@ fn tell(args: &Explain) -> Result<(), String> {
         }
         // Only an event that names the group is reached before its partition is known.
         partitions.extend(explain::partition(&event).filter(|found| !partitions.contains(found)));
-        writeln!(out, "{line:>8}  {}", explain::explain(&event)).map_err(|error| error.to_string())
+        let words = explain::explain_line(&event, text);
+        writeln!(out, "{line:>8}  {words}").map_err(|error| error.to_string())
     })?;
     out.flush().map_err(|error| error.to_string())
 }

@@ -4,7 +4,9 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use crate::event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};
+use crate::event::{
+    Applied, Committed, Event, Group, Handover, Owner, Parting, Place, Sent, Verdict,
+};
 use crate::isolated::Isolated;
 
 /// The reason that a history cannot be checked.
@@ -47,6 +49,17 @@ pub fn parse_with_isolated(
     line: u64,
     text: &str,
 ) -> Result<(i64, Event, Option<Isolated>), Malformed> {
+    parse_all(line, text).map(|(ticket, event, extra)| (ticket, event, extra.isolated))
+}
+
+/// The optional fields that [`Event`] lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Extra {
+    pub(crate) isolated: Option<Isolated>,
+    pub(crate) handover: Option<Handover>,
+}
+
+pub(crate) fn parse_all(line: u64, text: &str) -> Result<(i64, Event, Extra), Malformed> {
     let value: Value = serde_json::from_str(text).map_err(|error| Malformed {
         line,
         column: Some(error.column()),
@@ -58,9 +71,13 @@ pub fn parse_with_isolated(
     let mut fields = Fields(map);
     let read = fields.int("t").and_then(|ticket| {
         let event = fields.event()?;
-        let isolated =
-            if matches!(event, Event::Commit { .. }) { fields.isolated()? } else { None };
-        Ok((ticket, event, isolated))
+        let mut extra = Extra::default();
+        match event {
+            Event::Commit { .. } => extra.isolated = fields.isolated()?,
+            Event::Drop { .. } => extra.handover = fields.handover(),
+            _ => {}
+        }
+        Ok((ticket, event, extra))
     });
     read.map_err(|(field, why)| Malformed { line, column: column(text, field), why })
 }
@@ -190,6 +207,15 @@ impl Fields {
                 other => return Err(unlisted("res", other)),
             },
         })
+    }
+
+    /// Other values are ignored, as in histories that use this name for a field of their own.
+    fn handover(&self) -> Option<Handover> {
+        match self.0.get("handover")?.as_str()? {
+            "running" => Some(Handover::Running),
+            "expired" => Some(Handover::Expired),
+            _ => None,
+        }
     }
 
     fn isolated(&mut self) -> Result<Option<Isolated>, Fault> {

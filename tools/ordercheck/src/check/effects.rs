@@ -14,8 +14,8 @@ impl Checker {
     ) {
         let line = self.line;
         let located = self.locate(place);
-        let Located { sub, group, pos, .. } = located;
-        self.member(owner.member);
+        let Located { sub, group, lane, pos, .. } = located;
+        let member = self.member(owner.member);
         let claim = Claim { group, seq, line };
         self.claim(place.partition, place.offset, located.record.as_ref(), claim);
         if result != Applied::Applied {
@@ -30,7 +30,9 @@ impl Checker {
             let named = if as_stored { 0 } else { u64::from(group) + 1 };
             part.applied.insert(pos.offset, [line, named, pos.rank as u64]);
         }
-        if let Some((top, since)) = part.top.filter(|(top, _)| owner.epoch < *top) {
+        if let Some((top, since)) = part.top.filter(|(top, _)| owner.epoch < *top)
+            && !self.subs[sub].runs_on(lane, pos.partition, member, owner.epoch)
+        {
             let why = format!("applied with epoch {} after epoch {top}", owner.epoch);
             self.report(7, Some(group), at(), vec![since, line], why);
         }

@@ -19,8 +19,7 @@ use self::log::{Lane, Log, Pos, Record};
 use self::subscription::{Standing, Sub};
 use crate::event::{Event, Place, Seen};
 use crate::hash::Map;
-use crate::isolated::Isolated;
-use crate::parse::{Malformed, parse_with_isolated};
+use crate::parse::{Extra, Malformed, parse_all};
 use crate::report::{Anomaly, Counts, Report, shown};
 
 /// The optional rules to check.
@@ -88,23 +87,18 @@ impl Checker {
             self.blank = Some(self.line);
             return Ok(());
         }
-        let (ticket, event, isolated) = parse_with_isolated(self.line, text)?;
-        self.next(ticket, event.seen(), isolated)
+        let (ticket, event, extra) = parse_all(self.line, text)?;
+        self.next(ticket, event.seen(), extra)
     }
 
-    fn next(
-        &mut self,
-        ticket: i64,
-        event: Seen<'_>,
-        isolated: Option<Isolated>,
-    ) -> Result<(), Malformed> {
+    fn next(&mut self, ticket: i64, event: Seen<'_>, extra: Extra) -> Result<(), Malformed> {
         if let Some(before) = self.ticket.filter(|before| ticket <= *before) {
             let why = format!("the ticket {ticket} is not above {before}, the one before");
             return Err(Malformed { line: self.line, column: None, why });
         }
         self.ticket = Some(ticket);
         self.counts.events += 1;
-        self.event(event, isolated)
+        self.event(event, extra)
     }
 
     /// Checks the rules that need the whole history, and returns the report.
@@ -115,7 +109,8 @@ impl Checker {
         Report { anomalies: self.found, counts: self.counts }
     }
 
-    fn event(&mut self, event: Seen<'_>, isolated: Option<Isolated>) -> Result<(), Malformed> {
+    fn event(&mut self, event: Seen<'_>, extra: Extra) -> Result<(), Malformed> {
+        let Extra { isolated, handover } = extra;
         match event {
             Event::Send { group, seq, result } => self.send(group, seq, result),
             Event::Stored { partition, offset, group, seq } => {
@@ -128,7 +123,7 @@ impl Checker {
             Event::Trim { partition, offset } => self.trim(partition, offset),
             Event::Own { sub, partition, owner } => self.own(sub, partition, &owner),
             Event::Drop { sub, partition, owner, drained } => {
-                self.drop_ownership(sub, partition, &owner, drained);
+                self.drop_ownership(sub, partition, &owner, drained, handover);
             }
             Event::Begin { place, attempt, owner } => self.begin(&place, attempt, &owner),
             Event::End { place, attempt, owner, verdict } => {

@@ -79,6 +79,10 @@ pub(super) struct SubPart {
     pub(super) last_handoff: Option<u64>,
     /// Who gave an epoch up, with no turn running, before a newer one.
     pub(super) drained: HashSet<(u32, i64)>,
+    /// Who gave an epoch up, and kept running its turns, before a newer one.
+    pub(super) handed_over: HashSet<(u32, i64)>,
+    /// The epochs whose handover has expired.
+    pub(super) expired: HashSet<i64>,
     pub(super) last_ok: Option<Progress>,
     pub(super) reset_since_ok: bool,
     /// The end of what any commit covered.
@@ -104,6 +108,8 @@ impl Default for SubPart {
             top: None,
             last_handoff: None,
             drained: HashSet::new(),
+            handed_over: HashSet::new(),
+            expired: HashSet::new(),
             last_ok: None,
             reset_since_ok: false,
             covered_to: None,
@@ -119,7 +125,13 @@ impl SubPart {
     }
 
     pub(super) fn is_zombie(&self, member: u32, epoch: i64) -> bool {
-        self.top.is_some_and(|(top, _)| epoch < top) && !self.drained.contains(&(member, epoch))
+        if self.top.is_none_or(|(top, _)| top <= epoch) {
+            return false;
+        }
+        if self.handed_over.contains(&(member, epoch)) {
+            return self.expired.contains(&epoch);
+        }
+        !self.drained.contains(&(member, epoch))
     }
 }
 
@@ -156,6 +168,29 @@ impl Sub {
         }
         log.partitions = partitions;
         sub
+    }
+
+    /// Counts the open turns of a partition that have become zombies since the last call.
+    pub(super) fn take_zombies(&mut self, partition: i64) -> u64 {
+        let Some(part) = self.parts.get(&partition) else { return 0 };
+        let mut zombies = 0;
+        for turn in self.open.values_mut().flatten().filter(|turn| turn.partition == partition) {
+            if !turn.counted_zombie && part.is_zombie(turn.member, turn.epoch) {
+                turn.counted_zombie = true;
+                zombies += 1;
+            }
+        }
+        zombies
+    }
+
+    /// Whether the member runs a turn of the group that it has handed over, and whose lease lasts.
+    pub(super) fn runs_on(&self, lane: Lane, partition: i64, member: u32, epoch: i64) -> bool {
+        let has_lease = self.parts.get(&partition).is_some_and(|part| {
+            part.handed_over.contains(&(member, epoch)) && !part.expired.contains(&epoch)
+        });
+        let mut open = self.open.get(&lane).into_iter().flatten();
+        has_lease
+            && open.any(|it| (it.partition, it.member, it.epoch) == (partition, member, epoch))
     }
 
     pub(super) fn standings(&self) -> Map<i64, Standing> {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use super::claims::Claim;
 use super::log::{Lane, Pos, Record};
-use super::subscription::{Open, Sub, SubPart, Touch};
+use super::subscription::{Open, Touch};
 use super::{At, Checker, Located, Spot};
-use crate::event::{Owner, Parting, Verdict};
+use crate::event::{Handover, Owner, Parting, Verdict};
 use crate::parse::Malformed;
 
 impl Checker {
@@ -27,18 +27,7 @@ impl Checker {
             return;
         }
         part.top = Some((owner.epoch, line));
-        let Sub { parts, open, .. } = &mut self.subs[sub];
-        let Some(SubPart { drained, .. }) = parts.get(&partition) else { return };
-        let mut zombies = 0;
-        for turn in open.values_mut().flatten().filter(|turn| turn.partition == partition) {
-            let outlived =
-                turn.epoch < owner.epoch && !drained.contains(&(turn.member, turn.epoch));
-            if outlived && !turn.counted_zombie {
-                turn.counted_zombie = true;
-                zombies += 1;
-            }
-        }
-        self.counts.zombies += zombies;
+        self.counts.zombies += self.subs[sub].take_zombies(partition);
     }
 
     pub(super) fn drop_ownership(
@@ -47,12 +36,24 @@ impl Checker {
         partition: i64,
         owner: &Owner<&str>,
         drained: bool,
+        handover: Option<Handover>,
     ) {
         let sub = self.sub(sub);
         let member = self.member(owner.member);
         let part = self.subs[sub].part(partition);
-        if drained && part.top.is_none_or(|(top, _)| top <= owner.epoch) {
-            part.drained.insert((member, owner.epoch));
+        let is_in_time = part.top.is_none_or(|(top, _)| top <= owner.epoch);
+        match handover {
+            Some(Handover::Expired) => {
+                part.expired.insert(owner.epoch);
+                self.counts.zombies += self.subs[sub].take_zombies(partition);
+            }
+            Some(Handover::Running) if is_in_time => {
+                part.handed_over.insert((member, owner.epoch));
+            }
+            None if drained && is_in_time => {
+                part.drained.insert((member, owner.epoch));
+            }
+            _ => {}
         }
     }
 

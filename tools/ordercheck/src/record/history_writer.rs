@@ -3,9 +3,8 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use super::line;
+use super::line::{self, Optional};
 use crate::event::Event;
-use crate::isolated::Isolated;
 
 /// Lines held back before they are written, in bytes.
 const BUFFER_BYTES: usize = 1 << 16;
@@ -34,21 +33,11 @@ impl HistoryWriter {
 
     /// Writes the event with the next ticket; where others go by the same clock, also the ticket
     /// since which it was `asked` for.
-    pub(super) fn write(
-        &mut self,
-        event: &Event,
-        isolated: Option<&Isolated>,
-        asked: Option<i64>,
-    ) -> i64 {
+    pub(super) fn write(&mut self, event: &Event, optional: Optional<'_>) -> i64 {
         self.ticket = self.now().max(self.ticket + 1);
         if self.failed.is_none() {
-            line::write(
-                &mut self.lines,
-                self.ticket,
-                event,
-                isolated,
-                asked.filter(|_| self.clock.is_some()),
-            );
+            let asked = optional.asked.filter(|_| self.clock.is_some());
+            line::write(&mut self.lines, self.ticket, event, Optional { asked, ..optional });
             if self.unbuffered || self.lines.len() >= BUFFER_BYTES {
                 self.pour();
             }

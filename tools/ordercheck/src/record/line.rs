@@ -1,25 +1,31 @@
 //! One event to one line: the canonical shape, which is also the one that is read fastest.
 
-use crate::event::{Applied, Committed, Event, Owner, Parting, Place, Sent, Verdict};
+use crate::event::{Applied, Committed, Event, Handover, Owner, Parting, Place, Sent, Verdict};
 use crate::isolated::Isolated;
+
+/// The optional fields that [`Event`] lacks.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Optional<'a> {
+    pub(super) isolated: Option<&'a Isolated>,
+    pub(super) handover: Option<Handover>,
+    pub(super) asked: Option<i64>,
+}
 
 /// Appends the line of an event, newline and all.
 ///
 /// Fields that have their default are left out (`s` main, `a` 1), except for `p`. A group is text
 /// where its bytes are, and hex where they are not.
-pub(super) fn write(
-    out: &mut Vec<u8>,
-    ticket: i64,
-    event: &Event,
-    isolated: Option<&Isolated>,
-    asked: Option<i64>,
-) {
+pub(super) fn write(out: &mut Vec<u8>, ticket: i64, event: &Event, optional: Optional<'_>) {
+    let Optional { isolated, handover, asked } = optional;
     let mut line = Line(out);
     line.0.extend_from_slice(b"{\"t\":");
     line.number(ticket);
     line.event(event);
     if let Some(isolated) = isolated {
         line.isolated(isolated);
+    }
+    if let Some(handover) = handover {
+        line.text("handover", if handover == Handover::Running { "running" } else { "expired" });
     }
     if let Some(asked) = asked {
         line.int("asked", asked);

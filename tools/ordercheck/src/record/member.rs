@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::line::Optional;
 use super::{Recorder, State};
 use crate::event::{Applied, Committed, Event, Owner, Place};
 use crate::isolated::Isolated;
@@ -77,7 +78,8 @@ impl Member {
         self.alive(|state| {
             if !state.raced(sub, partition, epoch, asked) {
                 let (sub, owner) = (sub.to_owned(), self.owner(epoch));
-                state.write_with(&Event::Own { sub, partition, owner }, None, Some(asked));
+                let optional = Optional { asked: Some(asked), ..Optional::default() };
+                state.write_with(&Event::Own { sub, partition, owner }, optional);
             }
         });
     }
@@ -109,7 +111,7 @@ impl Member {
             let result = if raced && result == Committed::Ok { Committed::Unknown } else { result };
             let (sub, owner) = (sub.to_owned(), self.owner(epoch));
             let event = Event::Commit { sub, partition, next, done, owner, result };
-            state.write_with(&event, isolated, Some(asked));
+            state.write_with(&event, Optional { isolated, handover: None, asked: Some(asked) });
         });
     }
 

@@ -16,10 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::history_writer::HistoryWriter;
 use self::known::Known;
+use self::line::Optional;
 pub use self::member::Member;
 use self::sends::Sends;
 use crate::event::{Event, Group};
-use crate::isolated::Isolated;
 
 /// Records the history of a run.
 ///
@@ -73,20 +73,18 @@ struct State {
     /// Logs in the order in which they came into sight.
     #[cfg(feature = "observer")]
     logs: Vec<procession_core::LogUuid>,
+    /// The claims that were handed over and are not dropped yet: subscription, partition and epoch.
+    #[cfg(feature = "observer")]
+    handed_over: std::collections::HashSet<(String, i64, i64)>,
 }
 
 impl State {
     fn write(&mut self, event: &Event) -> i64 {
-        self.write_with(event, None, None)
+        self.write_with(event, Optional::default())
     }
 
-    fn write_with(
-        &mut self,
-        event: &Event,
-        isolated: Option<&Isolated>,
-        asked: Option<i64>,
-    ) -> i64 {
-        let ticket = self.history.write(event, isolated, asked);
+    fn write_with(&mut self, event: &Event, optional: Optional<'_>) -> i64 {
+        let ticket = self.history.write(event, optional);
         self.known.note(ticket, event);
         ticket
     }
@@ -236,6 +234,8 @@ impl Recorder {
             known,
             #[cfg(feature = "observer")]
             logs: Vec::new(),
+            #[cfg(feature = "observer")]
+            handed_over: std::collections::HashSet::new(),
         };
         Self(Arc::new(Shared { state: Mutex::new(state), sends: Sends::from(first) }))
     }

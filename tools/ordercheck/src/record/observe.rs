@@ -9,8 +9,9 @@ use procession_core::{
     SendEnd, Spot, TurnEnd,
 };
 
+use super::line::Optional;
 use super::{Member, Recorder, State};
-use crate::event::{Committed, Event, Group, Parting, Place, Sent, Verdict};
+use crate::event::{Committed, Event, Group, Handover, Parting, Place, Sent, Verdict};
 use crate::isolated::{Isolated, NO_KEY};
 
 /// The partitions of a log, as far as a history can tell them from those of the next one.
@@ -37,6 +38,25 @@ impl Observer for Member {
                     committed(end),
                     asked.0 as i64,
                 );
+            }
+            Observed::HandedOver { holding } => {
+                self.alive(|state| {
+                    let claim = state.claim(&holding);
+                    state.handed_over.insert(claim);
+                });
+            }
+            Observed::Dropped { holding, drained } => {
+                self.alive(|state| {
+                    let claim = state.claim(&holding);
+                    let handover = state.handed_over.remove(&claim).then_some(Handover::Running);
+                    self.write_drop(state, claim, drained, handover);
+                });
+            }
+            Observed::HandoverExpired { holding } => {
+                self.alive(|state| {
+                    let claim = state.claim(&holding);
+                    self.write_drop(state, claim, false, Some(Handover::Expired));
+                });
             }
             _ => drop(self.alive(|state| {
                 let event = self.turn(state, event)?;
@@ -77,15 +97,20 @@ impl Observer for Recorder {
 }
 
 impl Member {
+    fn write_drop(
+        &self,
+        state: &mut State,
+        (sub, partition, epoch): (String, i64, i64),
+        drained: bool,
+        handover: Option<Handover>,
+    ) {
+        let event = Event::Drop { sub, partition, owner: self.owner(epoch), drained };
+        state.write_with(&event, Optional { handover, ..Optional::default() });
+    }
+
     /// An event that needs nothing but its own words.
     fn turn(&self, state: &mut State, event: &Observed<'_>) -> Option<Event> {
         Some(match *event {
-            Observed::Dropped { holding, drained } => Event::Drop {
-                sub: holding.subscription.to_owned(),
-                partition: state.partition(&holding),
-                owner: self.owner(epoch(&holding)),
-                drained,
-            },
             Observed::Began { holding, spot, attempt } => Event::Begin {
                 place: state.place(&holding, &spot),
                 attempt: i64::from(attempt),
@@ -163,6 +188,11 @@ impl State {
         let group = spot.group.map(|group| name(log, group));
         let group = group.unwrap_or_else(|| format!("{NO_KEY}{partition}/{offset}").into_bytes());
         (partition, offset, group)
+    }
+
+    /// The subscription, the partition and the epoch.
+    fn claim(&mut self, holding: &Holding<'_>) -> (String, i64, i64) {
+        (holding.subscription.to_owned(), self.partition(holding), epoch(holding))
     }
 
     fn partition(&mut self, holding: &Holding<'_>) -> i64 {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::event::Handover;
+use crate::parse::parse_all;
 use crate::{
     Applied, Committed, Counts, Event, Isolated, Options, Owner, Parting, Place, Sent, Verdict,
-    parse_with_isolated,
 };
 
 /// For each anomaly: the rule, the partition, the offset (-1 for none), and its last line (0 for
@@ -15,6 +16,8 @@ pub(super) struct Reference {
     events: Vec<Event>,
     /// The `isolated` field of each line.
     isolated: Vec<Option<Isolated>>,
+    /// The `handover` field of each line.
+    handovers: Vec<Option<Handover>>,
     /// The first `stored` line of each offset, ascending.
     firsts: Vec<usize>,
     options: Options,
@@ -36,9 +39,10 @@ fn covers((next, done): (i64, &[(i64, i64)]), offset: i64) -> bool {
 
 impl Reference {
     pub(super) fn new(lines: &[String], options: Options) -> Self {
-        let parsed = lines.iter().map(|line| parse_with_isolated(0, line).unwrap());
-        let (events, isolated) = parsed.map(|(_, event, isolated)| (event, isolated)).unzip();
-        let mut reference = Self { events, isolated, firsts: Vec::new(), options };
+        let parsed = lines.iter().map(|line| parse_all(0, line).unwrap());
+        let (events, isolated, handovers) =
+            parsed.map(|(_, event, extra)| (event, extra.isolated, extra.handover)).collect();
+        let mut reference = Self { events, isolated, handovers, firsts: Vec::new(), options };
         let (mut stored, mut seen) = (reference.stored_lines(), BTreeSet::new());
         stored.retain(|r| seen.insert((r.1, r.2)));
         reference.firsts = stored.iter().map(|r| r.0).collect();
@@ -181,17 +185,44 @@ impl Reference {
             .max()
     }
 
-    fn zombie(&self, place: &Place, by: &Owner, at: usize) -> bool {
-        let newer = self.upto(at).find(|(_, event)| {
+    /// The line of the first `own` with a higher epoch.
+    fn superseded(&self, place: &Place, by: &Owner, at: usize) -> Option<usize> {
+        self.upto(at).position(|(_, event)| {
             matches!(event, Event::Own { sub, partition, owner }
                 if *sub == place.sub && *partition == place.partition && owner.epoch > by.epoch)
-        });
-        newer.is_some_and(|(newer, _)| {
-            !self.upto(newer).any(|(_, event)| {
-                matches!(event, Event::Drop { sub, partition, owner, drained: true }
-                    if *sub == place.sub && *partition == place.partition && owner == by)
-            })
         })
+    }
+
+    /// Whether the claim has a `drop` with this `handover` before a line. Without one, it must be `drained`.
+    fn dropped(&self, place: &Place, by: &Owner, handover: Option<Handover>, at: usize) -> bool {
+        self.upto(at).any(|(line, event)| {
+            let Event::Drop { sub, partition, owner, drained } = event else { return false };
+            (sub, *partition, owner.epoch) == (&place.sub, place.partition, by.epoch)
+                && self.handovers[line] == handover
+                && (owner.member == by.member || handover == Some(Handover::Expired))
+                && (*drained || handover.is_some())
+        })
+    }
+
+    fn zombie(&self, place: &Place, by: &Owner, at: usize) -> bool {
+        self.superseded(place, by, at).is_some_and(|newer| {
+            if self.dropped(place, by, Some(Handover::Running), newer) {
+                self.dropped(place, by, Some(Handover::Expired), at)
+            } else {
+                !self.dropped(place, by, None, newer)
+            }
+        })
+    }
+
+    /// Whether a turn of the group runs under the lease of a handover.
+    fn runs_on(&self, place: &Place, by: &Owner, at: usize) -> bool {
+        let is_open = self.open(at).iter().any(|(other, _, owner)| {
+            *owner == by && other.partition == place.partition && self.same_group(place, other)
+        });
+        let is_handed_over = |newer| self.dropped(place, by, Some(Handover::Running), newer);
+        is_open
+            && self.superseded(place, by, at).is_some_and(is_handed_over)
+            && !self.zombie(place, by, at)
     }
 
     /// The turns open at a line: where and whose.
@@ -420,7 +451,9 @@ impl Reference {
         add: &mut impl FnMut(usize, i64, i64),
     ) {
         let (sub, partition, offset) = (place.sub.as_str(), place.partition, place.offset);
-        if self.top(sub, partition, line).is_some_and(|top| owner.epoch < top) {
+        if self.top(sub, partition, line).is_some_and(|top| owner.epoch < top)
+            && !self.runs_on(place, owner, line)
+        {
             add(7, partition, offset);
         }
         // Only the first effect of a record has a place in the order.

@@ -40,6 +40,12 @@ impl Generator {
             if step == setup && self.roll(6) == 0 {
                 events.extend((0..2).map(|seq| format!("send g=a seq={seq} res=ok")));
             }
+            if step == setup && self.roll(8) == 0 {
+                open.push("p=0 o=0 g=a m=x ep=1".to_owned());
+                events.push("begin p=0 o=0 g=a m=x ep=1".to_owned());
+                events.push("drop p=0 m=x ep=1 how=drained handover=running".to_owned());
+                events.push("own p=0 m=y ep=2".to_owned());
+            }
             events.push(match kind {
                 0 | 1 if stored[p] < 3 => {
                     let g = groups[p][stored[p] as usize];
@@ -89,7 +95,13 @@ impl Generator {
                     self.roll(3),
                     self.pick(&["ok", "fail", "unknown"])
                 ),
-                22 => format!("drop p={p}{sub} {by} how={}", self.pick(&["drained", "lost"])),
+                22 => {
+                    let handover = self.pick(&["", "", " handover=running", " handover=expired"]);
+                    format!(
+                        "drop p={p}{sub} {by} how={}{handover}",
+                        self.pick(&["drained", "lost"])
+                    )
+                }
                 23 => "finish".to_owned(),
                 _ => format!("own p={p}{sub} {by}"),
             });

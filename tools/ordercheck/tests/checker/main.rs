@@ -4,6 +4,7 @@
 
 mod cases;
 mod cli;
+mod handovers;
 mod histories;
 mod malformed;
 #[cfg(feature = "observer")]

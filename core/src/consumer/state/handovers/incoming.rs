@@ -78,6 +78,8 @@ pub(in crate::consumer::state) struct Changes {
     pub(in crate::consumer::state) changes_marks: bool,
     /// The owned partitions with an entry that has just expired, and that entry's member.
     pub(in crate::consumer::state) expired: Vec<(PartitionId, String)>,
+    /// All entries that have just expired with a running turn, whoever owns their partitions.
+    pub(in crate::consumer::state) expired_names: Vec<Name>,
 }
 
 impl Incoming {
@@ -133,6 +135,7 @@ impl Incoming {
             if !seen.is_expired && seen.expires_at() <= began {
                 seen.is_expired = true;
                 loaded.frees_keys = true;
+                loaded.expired_names.extend(seen.entry.is_running().then_some(*name));
                 let owner = self.claims.iter().find(|(_, it)| it.place == name.place);
                 if let Some((id, _)) = owner.filter(|_| seen.entry.is_running()) {
                     loaded.expired.push((*id, seen.entry.member.clone()));
@@ -229,7 +232,7 @@ impl Incoming {
         let before = std::mem::replace(&mut claimed.durable_marks, progress.handovers());
         let frees_keys = !before.keys().eq(claimed.durable_marks.keys());
         claimed.durable = progress.clone();
-        Changes { frees_keys, changes_marks: self.settle(claim.partition), expired: Vec::new() }
+        Changes { frees_keys, changes_marks: self.settle(claim.partition), ..Changes::default() }
     }
 
     /// Decides about the group's turn that begins at `head`.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Now, State};
 use crate::consumer::attempt::Ended;
+use crate::consumer::observe::{handover_expired, observe};
 use crate::consumer::report::{GroupCondition, GroupStatus, HeadRecord, Warning};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::handovers::{Changes, Elsewhere, Passage};
@@ -38,6 +39,7 @@ impl State {
         for (claim, turns) in self.outgoing.grantable(now) {
             if !self.assignment.is_cancelled(claim) && self.revoke(claim, Revoke::Drain) == turns {
                 self.outgoing.grant(claim);
+                observe(&self.config, claim, |events| events.handed_over());
                 self.report_if_drained(claim, effects);
             }
         }
@@ -218,6 +220,9 @@ impl State {
         effects: &mut Effects,
     ) -> Vec<(PartitionId, String)> {
         let loaded = self.incoming.load(entries, began, now);
+        for name in &loaded.expired_names {
+            handover_expired(&self.config, *name);
+        }
         self.apply_handover_changes(&loaded, now, effects);
         loaded.expired
     }
@@ -328,7 +333,7 @@ impl State {
             );
             return Some(format!(
                 "{name} has been running at offset {head} on member {member:?} for {age:.0?}; repeat the command when \
-                 that turn has ended, or end it with `procession admin retry --force`"
+                 that turn has ended, or pause the key and end the turn with `procession admin retry KEY --force`"
             ));
         }
         let (group, offset) = skipped?;
