@@ -164,7 +164,7 @@ impl Driver {
             let Some((at, timer)) = &mut deadline else { return Poll::Pending };
             ready!(timer.poll_at(*at, cx));
             Poll::Ready(Err(Failure::transient(format!(
-                "it ran for longer than {:?} and was dropped",
+                "it ran for longer than {:?} and was dropped; if it needs more time, raise `turn_timeout`",
                 *at - now
             ))
             .timed_out()))

@@ -120,7 +120,7 @@ fn a_turn_that_never_ends_uses_up_its_attempts_like_any_other_failure() {
     assert_eq!((error.kind(), error.offset()), (ErrorKind::Exhausted, Some(Offset::ZERO)));
     assert!(error.to_string().contains("after 3 attempts"), "{error}");
     let cause = std::error::Error::source(&error).unwrap().to_string();
-    assert!(cause.contains("longer than 50ms"), "{cause}");
+    assert!(cause.contains("longer than 50ms") && cause.contains("`turn_timeout`"), "{cause}");
 }
 
 #[test]

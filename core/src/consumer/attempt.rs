@@ -255,7 +255,9 @@ pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
 
 /// The failure of a turn that was dropped at its timeout.
 pub(crate) fn timed_out(limit: Duration) -> (Failure, TurnEnd) {
-    let why = format!("the turn ran for longer than {limit:?} and was dropped");
+    let why = format!(
+        "the turn ran for longer than {limit:?} and was dropped; if it needs more time, raise `turn_timeout`"
+    );
     (Failure::transient(why).timed_out(), TurnEnd::TimedOut)
 }
 

@@ -216,6 +216,9 @@ impl Turn {
     }
 
     /// The claim's epoch. Pass it with every write to a sink that fences older owners.
+    ///
+    /// With [`hand_over_after`](crate::ConsumerBuilder::hand_over_after), the sink must compare epochs per key, because
+    /// a turn can end after other keys of its partition have run in a newer epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.claim.epoch

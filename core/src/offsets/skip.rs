@@ -182,7 +182,7 @@ impl SkipRequest {
     /// Only the stored controls say which records a member still runs after it has left.
     fn check_handovers(&self, progress: &Progress) -> Result<(), Error> {
         let now = Timestamp::from(SystemTime::now());
-        let Some(end) = progress.handovers().into_values().max().filter(|end| now < *end) else {
+        let Some(end) = progress.handed_over_until().filter(|end| now < *end) else {
             return Ok(());
         };
         Err(self.error(ErrorKind::Unsupported).with_hint(format!(

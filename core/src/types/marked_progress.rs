@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::key_digest::StoredDigest;
 use super::{
     Continuation, Epoch, HandoverMarks, KeyDigest, LogName, LogUuid, Marks, Offset, Progress,
+    Timestamp,
 };
 
 impl Progress {
@@ -65,6 +66,13 @@ impl Progress {
         self.with_marks(|marks| {
             marks.key_digest = digest.map(|it| StoredDigest::new(it, &self.done));
         })
+    }
+
+    /// The time until which an earlier owner may run turns that it has handed over. Not a public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handed_over_until(&self) -> Option<Timestamp> {
+        self.handovers().into_values().max()
     }
 
     pub(crate) fn handovers(&self) -> HandoverMarks {

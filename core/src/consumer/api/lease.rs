@@ -169,7 +169,9 @@ impl Lease {
             }
             LeaseEnd::TimedOut => {
                 let limit = engine.options().turn_timeout.unwrap_or_default();
-                let why = format!("the turn ran on worker {worker} for longer than {limit:?}");
+                let why = format!(
+                    "the turn ran on worker {worker} for longer than {limit:?}; if it needs more time, raise `turn_timeout`"
+                );
                 failed(why, TurnEnd::TimedOut)
             }
             LeaseEnd::Lost(cause) => {

@@ -189,7 +189,8 @@ pub enum GroupCondition {
     /// Its partition has moved, and its turn [still runs](crate::ConsumerBuilder::hand_over_after) on the member that
     /// `runs_on` names.
     ///
-    /// Remedy: None. If the handler hangs, run `procession admin retry KEY --force`.
+    /// Remedy: None. If the handler hangs, run `procession admin retry KEY --force` on that member, or on one that has
+    /// it as an admin peer.
     HandedOver,
 }
 
@@ -309,6 +310,9 @@ impl fmt::Display for GroupStatus {
         }
         write!(f, ": {}", self.state)?;
         if let Some(member) = &self.runs_on {
+            if self.state != GroupCondition::HandedOver {
+                write!(f, ", {}", GroupCondition::HandedOver)?;
+            }
             write!(f, " on member {member:?}")?;
         }
         if let Some(age) = self.state_age {

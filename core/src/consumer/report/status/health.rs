@@ -48,9 +48,11 @@ pub enum HealthProblem {
     ///
     /// Remedy: If it lasts, look for the warning `ClaimWaits`.
     Claiming,
-    /// It has lost contact with the coordinator.
+    /// It has lost contact with the coordinator. On Kafka, a rebalance that waits for another member's slow turn looks
+    /// the same.
     ///
-    /// Remedy: Restore the connection. The member joins again by itself.
+    /// Remedy: Look for the warning `DrainSlow` on the other members, or restore the connection. The member joins again
+    /// by itself.
     SessionLost,
     /// Commits have been failing or pending for ten seconds.
     ///
@@ -172,7 +174,10 @@ impl fmt::Display for HealthProblem {
             Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",
             Self::Joining => "waiting for the first assignment",
             Self::Claiming => "waiting to claim its partitions",
-            Self::SessionLost => "no contact with the coordinator",
+            Self::SessionLost => {
+                "no contact with the coordinator; on Kafka, the cause may be a rebalance that waits for another \
+                 member's slow turn"
+            }
             Self::CommitsFailing => "progress cannot be committed",
             Self::CircuitOpen => "the circuit breaker is open",
             Self::NoWorkers => "no worker is connected",
