@@ -20,11 +20,13 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const HEAD_WITHIN: Duration = Duration::from_secs(3);
 /// Ends a connection whose client does not read. It exceeds the limit on a handler.
 const CONNECTION_WITHIN: Duration = Duration::from_secs(40);
+/// An action can end the process, as when it cancels the last turn of a shutdown. Its answer must still be sent.
+const FINISH_WITHIN: Duration = Duration::from_millis(500);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A running admin server; see [`Admin::serve`](crate::Admin::serve).
 ///
-/// Dropping it closes the port and the open connections, and waits for its thread.
+/// Dropping it closes the port, gives open connections up to 500 ms to finish, and waits for its thread.
 ///
 /// It serves 128 connections at a time, with one request each. The request's head may have 32 KiB, and must
 /// arrive within 3 s.
@@ -69,8 +71,7 @@ impl AdminServer {
             match bound {
                 Ok((listener, runtime)) => {
                     _ = report.send(Ok(()));
-                    runtime.spawn(accept(listener, router));
-                    _ = runtime.block_on(stopped);
+                    runtime.block_on(serve_until(listener, router, stopped));
                 }
                 Err(error) => _ = report.send(Err(error)),
             }
@@ -90,8 +91,15 @@ impl Drop for AdminServer {
     }
 }
 
-async fn accept(listener: TcpListener, router: Router) {
+async fn serve_until(listener: TcpListener, router: Router, stopped: oneshot::Receiver<()>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let accepting = tokio::spawn(accept(listener, router, Arc::clone(&connections)));
+    _ = stopped.await;
+    accepting.abort();
+    _ = timeout(FINISH_WITHIN, connections.acquire_many(CONNECTIONS_MAX as u32)).await;
+}
+
+async fn accept(listener: TcpListener, router: Router, connections: Arc<Semaphore>) {
     while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {

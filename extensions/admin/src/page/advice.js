@@ -12,6 +12,7 @@ const STATES = {
   unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
   ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],
   running: ["Running", "accent", "Its handler is running."],
+  handed_over: ["Handed over", "accent", "Its partition has moved, and its turn still runs on the earlier owner. Its newer records run when that turn has ended. If the handler hangs, run procession admin retry KEY --force."],
   waiting_for_call: ["Waiting for a call", "", "Its turn waits for a bulk call, and continues by itself."],
   sharing_call: ["Sharing a call", "accent", "Its turn shares a call with other keys. If the call hangs, set turn_timeout, so that the consumer finds the cause."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
@@ -61,7 +62,7 @@ const PROBLEMS = {
   not_polled: "The consumer's future has not been polled for 30 s. Look for code that blocks its thread.",
   joining: "The consumer waits for its first assignment.",
   claiming: "The consumer waits to claim its partitions. Check the offset store.",
-  session_lost: "The consumer has no contact with the coordinator.",
+  session_lost: "The consumer has no contact with the coordinator. On Kafka, the cause may be a rebalance that waits for another member's slow turn.",
   commits_failing: "Progress cannot be committed. Check the offset store, any output logs and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
   turns_failing: "Every new record fails. If a deploy is the cause, pause the consumer, fix it, and redrive the parked keys.",
@@ -83,6 +84,10 @@ const isBehind = (group) =>
 function describeGroup(group) {
   if (isHanging(group)) {
     return ["Slow turn", "bad", `Its handler has run for ${duration(group.state_age)} and may hang. Set turn_timeout to cancel such turns.`];
+  }
+  if (group.state === "handed_over") {
+    const [label, tone, advice] = STATES.handed_over;
+    return [`${label}: ${duration(group.state_age)} on ${visible(group.runs_on)}`, tone, advice];
   }
   if (isBehind(group) && !group.waits_for) {
     return ["Behind", "warn", "It has a backlog, and the records of one key run one at a time. Slow its producer, make the handler faster or use batches; more concurrency does not help."];

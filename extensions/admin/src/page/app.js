@@ -191,7 +191,7 @@ function groupsNeedingAttention() {
   const isFailing = (group) => group.last_error || isHanging(group) || isBehind(group) || group.isolated;
   const others = [...status.slowest, ...status.oldest, ...status.most_backlogged].filter(isFailing);
   const id = (group) => `${group.partition} ${keyHex(group.key)}`;
-  const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...others, ...status.at_barrier, ...withLetters];
+  const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...status.handed_over, ...others, ...status.at_barrier, ...withLetters];
   const groups = all.filter((group, at) => all.findIndex((it) => id(it) === id(group)) === at);
   const paused = status.paused_groups.filter((key) => !groups.some((group) => keyHex(group.key) === keyHex(key)));
   return [...groups, ...paused.map((key) => ({ key, state: "paused" }))];
@@ -312,6 +312,7 @@ function explanation(group) {
     ["Log", group.log],
     ["Partition", count(group.partition)],
     group.owner != null && ["Owner", visible(group.owner)],
+    group.runs_on != null && ["Still runs on", visible(group.runs_on)],
     group.head && ["First unfinished offset", count(group.head.offset)],
     group.head && ["Age of that record", duration(group.head.age)],
     group.state_age != null && ["In this state for", duration(group.state_age)],

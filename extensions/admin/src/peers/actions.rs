@@ -151,7 +151,27 @@ fn add_note(body: &mut Value, note: String) {
     body["notes"] = notes.into();
 }
 
+/// Only the member that runs a turn can cancel it. After a handover, that is not the owner, and may be no member at all.
 pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Outcome {
+    let (status, mut body) = release_everywhere(call, selection).await;
+    let is_missed = status == StatusCode::OK && body["changed"] != true;
+    let key = selection.key().filter(|_| is_missed && selection.force.as_deref() == Some("true"));
+    let Some(key) = key else { return (status, body) };
+    let owners = owners(call.handle, key).await.unwrap_or_default();
+    let Some(member) = owners.into_iter().find_map(|it| it.runs_on) else { return (status, body) };
+    let cause = format!(
+        "the key's turn still runs on the member {member}, which has handed its partition over and was not reached; \
+         repeat it at the admin address of {member}, or kill that process, after which the key runs again within 45 s"
+    );
+    body["complete"] = json!(false);
+    // As in `alone`, the status stays 200 without peers.
+    let (status, field) =
+        if call.has_peers { (StatusCode::BAD_GATEWAY, "error") } else { (status, "warning") };
+    body[field] = json!(cause);
+    (status, body)
+}
+
+async fn release_everywhere(call: &Call<'_>, selection: &Selection) -> Outcome {
     if !call.has_peers {
         return alone(call, selection).await;
     }
@@ -337,22 +357,31 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
 struct Owner {
     name: Option<String>,
     is_here: bool,
+    /// The earlier owner that still runs the key's turn.
+    runs_on: Option<String>,
 }
 
 /// The owner of the key in each log, or `None` if a log does not answer.
 async fn owners(handle: &Handle, key: GroupKey) -> Option<Vec<Owner>> {
     let groups = timeout(OWNER_WITHIN, handle.explain_group(key)).await.ok()?.ok()?.into_iter();
-    Some(Vec::from_iter(
-        groups.map(|it| Owner { is_here: it.state != GroupCondition::NotOwned, name: it.owner }),
-    ))
+    Some(Vec::from_iter(groups.map(|it| Owner {
+        is_here: match it.state {
+            GroupCondition::HandedOver => handle.partitions().contains(&it.partition),
+            state => state != GroupCondition::NotOwned,
+        },
+        name: it.owner,
+        runs_on: it.runs_on,
+    })))
 }
 
 async fn members(handle: &Handle) -> Value {
     json!(handle.status().await.members)
 }
 
-/// Whether it is a sidecar that waits outside its subscription for its service.
+/// Whether it is a sidecar that waits outside its subscription for its service, or has given up its partitions in a
+/// shutdown and waits for its turns.
 fn has_left(handle: &Handle) -> bool {
     let problems = handle.health().problems;
     problems.contains(&HealthProblem::Joining) && problems.contains(&HealthProblem::CircuitOpen)
+        || problems.contains(&HealthProblem::ShuttingDown) && handle.partitions().is_empty()
 }

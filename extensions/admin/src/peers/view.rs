@@ -59,6 +59,7 @@ fn merge(here: Replica, peers: Vec<Replica>, has_peers: bool) -> Value {
     view["workers"] = json!(joined(&replicas, "workers", "member"));
     view["tenants"] = json!(tenants(&replicas));
     view["partitions"] = json!(partitions(&replicas, &members));
+    view["handed_over"] = json!(handed_over(&replicas, items(&view["partitions"])));
 
     add_missing(&mut replicas, &members);
     let has_joined = !replicas.iter().all(is_joining);
@@ -180,6 +181,23 @@ fn partitions(replicas: &[Replica], members: &Value) -> Vec<Value> {
     all.sort_by_cached_key(|it| (id(it), std::cmp::Reverse(it["epoch"].as_u64())));
     all.dedup_by_key(|it| id(it));
     all
+}
+
+/// The longest turn first. The member that runs a turn and the owner of its partition both list it.
+fn handed_over(replicas: &[Replica], partitions: &[Value]) -> Vec<Value> {
+    let listed = replicas.iter().flat_map(|it| items(&it.body["handed_over"]));
+    let mut groups = Vec::from_iter(listed.filter(|it| it.is_object()).cloned());
+    let id = |it: &Value| ["log", "partition", "key"].map(|field| it[field].to_string());
+    // Only the owner knows the key's other records.
+    groups.sort_by_cached_key(|it| (id(it), it["owner"].is_null()));
+    groups.dedup_by_key(|it| id(it));
+    for group in groups.iter_mut().filter(|it| it["owner"].is_null()) {
+        let is_its = |it: &&Value| ["log", "partition"].iter().all(|name| it[name] == group[name]);
+        group["owner"] = json!(partitions.iter().find(is_its).map(|it| &it["owner"]));
+    }
+    let age = |it: &Value| it["state_age"].as_f64().unwrap_or_default();
+    groups.sort_by(|a, b| age(b).total_cmp(&age(a)));
+    groups
 }
 
 fn describe(replica: &Replica) -> Value {
