@@ -295,3 +295,13 @@ fn a_timer_is_listed_and_cancelled_by_its_id() {
         ]
     );
 }
+
+#[test]
+fn a_lost_session_may_be_a_rebalance_that_waits_for_a_slow_turn() {
+    let health = json!({"problems": [{"kind": "session_lost"}]});
+    let replicas = json!([{"member": "web-1", "state": "ok", "health": health}]);
+    let view = json!({"consumers": ["billing"], "replicas": replicas});
+    let (address, _server) = scripted(vec![("200 OK", view)]);
+    let status = Folder::new().ok(&format!("admin --url {address} status"));
+    assert!(status.contains("session lost: ") && status.contains("a rebalance"), "{status}");
+}

@@ -107,6 +107,40 @@ fn without_a_worker_no_turn_starts_and_that_is_reported() {
 }
 
 #[test]
+fn a_worker_keeps_a_turn_that_is_handed_over_until_it_ends_or_is_cancelled() {
+    for is_cancelled in [false, true] {
+        let mut site = Site::new([("a", "0"), ("a", "1"), ("b", "2")]);
+        let builder = site.subscribe().hand_over_after(Duration::from_millis(50));
+        let old = site.serve(builder.drain_within(LONG).concurrency(1), LONG);
+        let old_worker = site.worker(|it| it);
+        let (slow, reply) = old_worker.next();
+        old.handle.request_shutdown();
+        site.folder = site.parent.path().join("new");
+        let new = site.serve(site.subscribe(), LONG);
+        let new_worker = site.worker(|it| it);
+        new_worker.expect("2", 1).send(Ok(())).unwrap();
+        assert!(!reply.is_canceled());
+
+        if is_cancelled {
+            assert_eq!(old.handle.extension().cancel_turns(&"a".into()).len(), 1);
+            let again = new_worker.expect("0", 1);
+            assert!(reply.is_canceled(), "the turns of a group must not overlap");
+            again.send(Ok(())).unwrap();
+        } else {
+            reply.send(Ok(())).unwrap();
+        }
+        let (next, reply) = new_worker.next();
+        assert_eq!(&next.payload()[..], b"1");
+        assert!(next.fencing_token() > slow.fencing_token());
+        reply.send(Ok(())).unwrap();
+        old.join().unwrap();
+        assert_eq!(old_worker.stop().results_refused, 0);
+        new_worker.stop();
+        new.stop();
+    }
+}
+
+#[test]
 fn a_shutdown_drains_or_cancels_and_the_worker_serves_the_next_consumer() {
     let site = Site::new([("a", "0"), ("b", "1")]);
     let server = site.serve(site.subscribe().drain_within(SHORT), LONG);

@@ -193,9 +193,13 @@ fn retry_key(server: &Server, key: &GroupKey, force: bool, out: Output) -> Resul
 
 /// The state of a group and the time in it.
 pub(super) fn state(group: &Value) -> String {
-    match group["state_age"].is_null() {
+    let state = match group["runs_on"].is_null() {
         true => words(&group["state"]),
-        false => format!("{} for {}", words(&group["state"]), age(&group["state_age"])),
+        false => format!("{}, running on {}", words(&group["state"]), text(&group["runs_on"])),
+    };
+    match group["state_age"].is_null() {
+        true => state,
+        false => format!("{state} for {}", age(&group["state_age"])),
     }
 }
 
@@ -214,10 +218,12 @@ pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<S
     let lines = match group["state"].as_str().unwrap_or_default() {
         // Suggest `skip` only for a blocked key. In the other states, an outage may be the cause, and not the record.
         "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
-        "running" | "backing_off" | "postponed" | "paused" if group["key_paused"] == true => {
+        "running" | "handed_over" | "backing_off" | "postponed" | "paused"
+            if group["key_paused"] == true =>
+        {
             vec![keyed("to end the pause", "resume")]
         }
-        "running" => vec![
+        "running" | "handed_over" => vec![
             keyed("to cancel the turn and run it again", "retry --force"),
             keyed("to start no more turns", "pause"),
         ],

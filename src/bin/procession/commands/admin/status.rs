@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use procession::HealthProblem;
 use serde_json::Value;
 
 use super::answer::{age, items, key_name, logs, tenant_name, text, words};
@@ -125,6 +126,9 @@ fn members(view: &Value) -> String {
             let details = ["error", "cause", "remedy"].map(|field| &it[field]);
             match details.into_iter().find(|detail| !detail.is_null()) {
                 Some(detail) => format!("{}: {}", words(&it["kind"]), text(detail)),
+                None if it["kind"] == "session_lost" => {
+                    format!("{}: {}", words(&it["kind"]), HealthProblem::SessionLost)
+                }
                 None => words(&it["kind"]),
             }
         };
@@ -258,7 +262,7 @@ fn keys(server: &Server, view: &Value) -> String {
         "delayed" => it["head"]["age"].as_f64() == Some(0.0),
         _ => true,
     };
-    let lists = ["blocked", "slowest", "oldest", "at_barrier", "most_backlogged"];
+    let lists = ["handed_over", "blocked", "slowest", "oldest", "at_barrier", "most_backlogged"];
     let mut stuck: Vec<_> =
         lists.iter().flat_map(|list| items(&view[*list])).filter(is_stuck).collect();
     let mut seen = BTreeSet::new();

@@ -103,7 +103,7 @@ pub(crate) struct Args {
 }
 
 /// A number without a unit is in seconds.
-fn duration(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("ms", 0.001), ("s", 1.0), ("min", 60.0), ("m", 60.0), ("h", 3600.0), ("", 1.0)];
     let seconds = units.iter().find_map(|(unit, seconds)| {
         Some(text.strip_suffix(*unit)?.trim().parse::<f64>().ok()? * seconds)

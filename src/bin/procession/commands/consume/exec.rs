@@ -2,12 +2,13 @@
 
 use std::process::{Command, ExitStatus};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
 use procession::backend::Claim;
-use procession::{Failure, Turn};
+use procession::{Failure, Handle, Turn};
+use procession_core::TurnId;
 
 use super::http;
 use super::processes::{self, Group, Processes, kill, terminate};
@@ -23,6 +24,8 @@ const PERMANENT: i32 = 65;
 const UNAVAILABLE: i32 = 69;
 const NO_BREAKER: &str = "the command has reported an outage with exit code 69, which spends an attempt; \
     pass --circuit-breaker to make records wait until the outage ends";
+/// How often a command that was handed over checks whether its turn is cancelled.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The script, and the processes that are running it.
 #[derive(Debug)]
@@ -32,20 +35,31 @@ pub(super) struct Commands {
     processes: Arc<Processes>,
     running: Mutex<Running>,
     breaker_hint: Once,
+    consumer: OnceLock<Handle>,
 }
 
 #[derive(Debug, Default)]
 struct Running {
-    groups: Vec<(Claim, Group)>,
+    commands: Vec<Started>,
     is_shutting_down: bool,
     /// The commands that the shutdown has ended.
     interrupted: usize,
+}
+
+#[derive(Debug)]
+struct Started {
+    claim: Claim,
+    turn: TurnId,
+    group: Group,
+    /// It was killed after a handover, because its turn was cancelled.
+    is_cancelled: bool,
 }
 
 enum Ended {
     Exited(ExitStatus),
     /// Whatever its exit code was.
     TimedOut(Duration),
+    Cancelled,
 }
 
 impl Commands {
@@ -58,11 +72,17 @@ impl Commands {
             processes,
             running: Mutex::default(),
             breaker_hint: Once::new(),
+            consumer: OnceLock::new(),
         })
     }
 
+    /// Call it before the consumer runs.
+    pub(super) fn set_consumer(&self, consumer: Handle) {
+        self.consumer.get_or_init(|| consumer);
+    }
+
     /// Blocks until the command has exited.
-    pub(super) fn run(&self, turn: &Turn, has_breaker: bool) -> Verdict {
+    pub(super) fn run(self: &Arc<Self>, turn: &Turn, has_breaker: bool) -> Verdict {
         let halt = |cause: String| {
             let script = &self.script;
             Verdict::Halt(Halt::Error(format!(
@@ -72,8 +92,15 @@ impl Commands {
         let status = match self.wait_for(turn) {
             Ok(Some(Ended::Exited(status))) => status,
             Ok(Some(Ended::TimedOut(limit))) => {
-                let cause = format!("the command ran for longer than its --timeout of {limit:?}");
+                let cause = format!(
+                    "the command ran for longer than its --timeout of {limit:?}; if it needs more time, raise that or \
+                     `turn_timeout`"
+                );
                 return Verdict::Failed(Failure::transient(cause));
+            }
+            // The partition's owner runs the record again.
+            Ok(Some(Ended::Cancelled)) => {
+                return Verdict::Failed(Failure::postpone(Duration::ZERO));
             }
             // The process is exiting. A killed command has no verdict, so its turn stays open.
             Ok(None) => loop {
@@ -113,10 +140,12 @@ impl Commands {
     }
 
     /// Ends the commands of partitions that another member is about to get. The consumer ignores their verdicts.
-    pub(super) fn revoke(&self, claims: &[Claim]) {
+    /// Commands that were handed over keep running until their turns are cancelled.
+    pub(super) fn revoke(self: &Arc<Self>, claims: &[Claim]) {
         let mut running = self.running();
-        let revoked = running.groups.iter().filter(|(claim, _)| claims.contains(claim));
-        let groups: Vec<_> = revoked.map(|(_, group)| *group).collect();
+        let revoked = running.commands.iter().filter(|it| claims.contains(&it.claim));
+        let ended = revoked.filter(|it| !self.watch_if_handed_over(it.turn));
+        let groups: Vec<_> = ended.map(|it| it.group).collect();
         if running.is_shutting_down {
             running.interrupted += groups.len();
             drop(running);
@@ -132,17 +161,50 @@ impl Commands {
         self.running().interrupted
     }
 
+    /// Returns whether the turn was handed over, and a thread now watches it. The consumer cannot cancel a turn that
+    /// blocks its thread.
+    fn watch_if_handed_over(self: &Arc<Self>, turn: TurnId) -> bool {
+        let Some(consumer) = self.consumer.get().filter(|it| it.extension().is_handed_over(turn))
+        else {
+            return false;
+        };
+        let (commands, consumer) = (Arc::clone(self), consumer.clone());
+        let watch = move || {
+            while consumer.extension().is_handed_over(turn) {
+                if consumer.extension().is_cancelling(turn) {
+                    return commands.cancel(turn);
+                }
+                thread::sleep(CHECK_EVERY);
+            }
+        };
+        thread::Builder::new().spawn(watch).is_ok()
+    }
+
+    /// Gives the command no grace period, which could outlast the lease on its key.
+    fn cancel(&self, turn: TurnId) {
+        let running = &mut *self.running();
+        for command in running.commands.iter_mut().filter(|it| it.turn == turn && !it.is_cancelled)
+        {
+            command.is_cancelled = true;
+            running.interrupted += usize::from(running.is_shutting_down);
+            kill(&[command.group]);
+        }
+    }
+
     fn running(&self) -> MutexGuard<'_, Running> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// `None` after [`stop`](Self::stop).
-    fn wait_for(&self, turn: &Turn) -> io::Result<Option<Ended>> {
+    fn wait_for(self: &Arc<Self>, turn: &Turn) -> io::Result<Option<Ended>> {
         let Some(mut process) = self.processes.start(&mut self.command(turn))? else {
             return Ok(None);
         };
         let (group, (exited, has_exited)) = (process.group(), mpsc::channel::<()>());
-        self.running().groups.push((turn.claim(), group));
+        let started = Started { claim: turn.claim(), turn: turn.id(), group, is_cancelled: false };
+        self.running().commands.push(started);
+        // Its partition may have moved while the process was starting.
+        self.watch_if_handed_over(turn.id());
         let end_after = move |limit: Duration| {
             let is_late = has_exited.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             is_late.then(|| {
@@ -164,8 +226,12 @@ impl Commands {
             Ok(timeout.map_or(Ended::Exited(status), Ended::TimedOut))
         });
         let succeeded = matches!(&ended, Ok(Ended::Exited(status)) if status.success());
-        let is_judged = self.processes.finish(&process, succeeded);
-        self.running().groups.retain(|(_, it)| *it != group);
+        let is_killed = |it: &Started| it.group == group && it.is_cancelled;
+        let is_cancelled = !succeeded && self.running().commands.iter().any(is_killed);
+        // The children of a cancelled command were killed with it, and the key must not wait until they are reaped.
+        let is_judged = self.processes.finish(&process, !succeeded && !is_cancelled);
+        self.running().commands.retain(|it| it.group != group);
+        let ended = if is_cancelled { Ok(Ended::Cancelled) } else { ended };
         if is_judged { ended.map(Some) } else { Ok(None) }
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use procession::{Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Summary, Turn, Warning};
 use procession_core::Remedy;
 
-pub(crate) use self::args::Args;
+pub(crate) use self::args::{Args, duration};
 use self::config::{Config, PolicyName};
 use self::exec::Commands;
 use self::http::{EventSettings, HttpSettings, Push};
@@ -110,6 +110,9 @@ async fn consume(
         builder = builder.on_revoked(move |claims| commands.revoke(claims));
     }
     let consumer = builder.build()?;
+    if let Some(commands) = &commands {
+        commands.set_consumer(consumer.handle());
+    }
     sources::report_no_match(args, &consumer.handle());
     keys::copy_pauses(&consumer.handle(), config).await?;
     let endpoint = push.as_ref().map(Push::endpoint);

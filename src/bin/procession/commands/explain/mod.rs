@@ -345,11 +345,19 @@ async fn explain<'a>(
     }
     let is_readable = |offset| found.open_transaction.is_none_or(|start| offset < start);
     let waiting = found.head.as_ref().filter(|head| held.is_none() && is_readable(head.offset));
+    let now = Timestamp::from(SystemTime::now()).as_millis();
+    let handover_ms = progress.handed_over_until().map(|end| end.as_millis().saturating_sub(now));
+    let handover_ms = handover_ms.filter(|left| *left > 0 && waiting.is_some());
     let refusal = match waiting.filter(|head| head.routing > RoutingEpoch::FIRST) {
         Some(head) => offsets.skip(partition, head.offset).dry_run().await.err(),
         None => None,
     };
-    if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
+    if let Some(left_ms) = handover_ms {
+        advice.push(format!(
+            "An earlier owner has handed the partition over, and may still run this record, for up to {}. `procession admin explain` names that member.",
+            duration(left_ms.unsigned_abs().div_ceil(1_000))
+        ));
+    } else if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
         advice.push(
             "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `procession admin explain` shows what it waits for."
                 .to_owned(),
@@ -375,7 +383,6 @@ async fn explain<'a>(
             "With an ordering key, use `procession admin explain`: this command searches only record keys.\nNothing to do if the consumer has no ordering key. If the handler buffers records for version checks, `procession admin outbox` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition. If the keys are not text, pass --key-format."
         ));
     }
-    let now = Timestamp::from(SystemTime::now()).as_millis();
     Ok(Explanation {
         subscription,
         key: names::json_key(key),

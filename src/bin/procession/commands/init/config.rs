@@ -1,10 +1,17 @@
 //! The configuration that `init` prints.
 
+use std::time::Duration;
+
 use humantime::format_duration;
 use procession_core::production::{DRAIN_WITHIN, RETRY_FOR, Role, TURN_TIMEOUT};
 
 use super::Args;
 use crate::output::names::shell_word;
+
+/// The time that a shutdown may need after its drain.
+const EXIT_WITHIN: Duration = Duration::from_secs(20);
+/// `retry_for` lasts for at least this many timeouts.
+const TIMEOUTS_MIN: u32 = 3;
 
 /// It names no server or folder, so that one file serves every environment.
 pub(super) fn text(args: &Args) -> String {
@@ -12,8 +19,18 @@ pub(super) fn text(args: &Args) -> String {
     let login = args.log.client.reminder();
     let [parked, controls, progress] =
         [Role::Parked, Role::Controls, Role::Progress].map(|it| it.log_name(&args.subscription));
-    let [retry_for, turn_timeout, drain_within] =
-        [RETRY_FOR, TURN_TIMEOUT, DRAIN_WITHIN].map(format_duration);
+    let timeout = args.timeout.unwrap_or(TURN_TIMEOUT);
+    let drain = DRAIN_WITHIN.saturating_add(timeout.saturating_sub(TURN_TIMEOUT));
+    let grace_seconds = drain.saturating_add(EXIT_WITHIN).as_secs_f64().ceil();
+    let retry = RETRY_FOR.max(timeout.saturating_mul(TIMEOUTS_MIN));
+    let [retry_for, turn_timeout, drain_within] = [retry, timeout, drain].map(format_duration);
+    let (proxy_note, comment) = match timeout > DRAIN_WITHIN {
+        true => (
+            "# The service, and any proxy before it, must allow a request to take this long.\n",
+            "",
+        ),
+        false => ("", "# "),
+    };
     format!(
         r#"# Save this as procession.toml, and run{login}:
 #   procession consume {log} --subscription {name} --config procession.toml --http URL
@@ -30,9 +47,12 @@ progress_overflow = {{ beside_source = "{progress}" }}
 retry_for = "{retry_for}"
 circuit_breaker = true
 # End a request or command that hangs. A request may still run, so the service must check ce-fencingtoken.
-turn_timeout = "{turn_timeout}"
-# How long a shutdown waits for running requests. Allow 20 s more after SIGTERM.
+{proxy_note}turn_timeout = "{turn_timeout}"
+# How long a shutdown waits for running requests. Allow a grace period of {grace_seconds} s after SIGTERM.
 drain_within = "{drain_within}"
+# In a deploy, move a partition while its slow requests run on, so that only their keys wait.
+# All members need version 0.1.6 or later first, because an older one would run those keys at the same time.
+{comment}hand_over_after = "2s"
 
 # With --http, send requests that proxies and CloudEvents SDKs accept.
 portable_headers = true

@@ -4,10 +4,13 @@ mod config;
 mod report;
 mod source;
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser;
 use procession_core::production::Setup;
 
 use self::report::Report;
+use super::consume::duration;
 use crate::error::CliError;
 use crate::location::LogArgs;
 use crate::output::Output;
@@ -30,6 +33,9 @@ pub(crate) struct Args {
     /// The subscription; on Kafka, the consumer group
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     subscription: String,
+    /// The longest time that a request or command may take, such as 8m; the other settings are fitted to it [default: 25s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    timeout: Option<Duration>,
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {

@@ -191,7 +191,7 @@ impl Endpoint {
         match answer {
             Ok(answer) => answer.map_err(|error| self.failure_of(&*error, turn)),
             Err(limit) => Err(Failure::transient(format!(
-                "{} did not answer within the timeout of {limit:?}",
+                "{} did not answer within the timeout of {limit:?}; if it needs more time, raise `turn_timeout` or --timeout",
                 self.url
             ))
             .timed_out()),

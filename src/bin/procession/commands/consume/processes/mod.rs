@@ -23,7 +23,7 @@ pub(super) struct Processes(Mutex<State>);
 struct State {
     /// The watchdog has a copy.
     slots: Vec<Option<Group>>,
-    /// The slots of commands that have succeeded, and whose background processes are still running.
+    /// The slots of commands that have succeeded or were killed, and whose other processes still exist.
     left_behind: Vec<usize>,
     /// Whether a thread is checking those.
     is_checking: bool,
@@ -67,9 +67,9 @@ impl Processes {
     }
 
     /// Call it when the command has exited. Returns `false` if it may have been ended by [`stop`](Self::stop).
-    pub(super) fn finish(self: &Arc<Self>, process: &Process, succeeded: bool) -> bool {
+    pub(super) fn finish(self: &Arc<Self>, process: &Process, ends_children: bool) -> bool {
         let group = process.group();
-        if !succeeded && !self.state().is_stopped {
+        if ends_children && !self.state().is_stopped {
             // Its children would overlap the next attempt.
             terminate(&[group]);
         }
@@ -77,7 +77,7 @@ impl Processes {
         if state.is_stopped {
             return false;
         }
-        if succeeded && group.exists() {
+        if !ends_children && group.exists() {
             state.left_behind.push(process.slot);
             let this = Arc::clone(self);
             state.is_checking = state.is_checking
