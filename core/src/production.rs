@@ -19,6 +19,10 @@ pub const DRAIN_WITHIN: Duration = Duration::from_secs(30);
 /// How long a file or PostgreSQL park log keeps finished letters. Unfinished ones are kept whatever their age.
 pub const LETTERS_RETAIN_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// The section of the manual for a park log that is gone.
+pub(crate) const AFTER_A_LOSS: &str =
+    "\"After losing a park log\" under \"Recovering from a disaster\" in the manual";
+
 /// What a subscription uses one of its own logs for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
@@ -181,7 +185,7 @@ impl Setup {
             self.refuse(format!(
                 "the park log {name:?} is missing, but the progress says that keys are parked; if they are in a log of \
                  another name, redrive or discard them there first; if the log was lost, restore it, or follow \
-                 \"Recovering from a disaster\" in the manual after creating it with: {create_command}"
+                 {AFTER_A_LOSS} after creating it with: {create_command}"
             ));
         }
         may_create

@@ -47,10 +47,12 @@ fn run(builder: ConsumerBuilder) -> Result<(Summary, Vec<String>), Error> {
 fn a_failing_key_is_parked_beside_the_source_and_records_without_a_key_run_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let records = [keyless("1"), Record::new("a", "bad"), keyless("2"), Record::new("a", "later")];
+    logs::capture();
     let log = AnyLog::from(source(folder.path(), records));
     let (summary, handled) =
         run(block_on(log.subscribe_for_production("billing")).unwrap()).unwrap();
     assert_eq!((summary.records_parked, handled), (2, vec!["1".to_owned(), "2".to_owned()]));
+    logs::assert_logged(1, &["WARN", "is being parked with its key"]);
 
     let parked = FileLog::open(folder.path().join("billing-parked")).open_blocking().unwrap();
     assert_eq!(parked.cleanup_policy().retain_for.unwrap().as_secs(), 7 * 24 * 3600);
@@ -81,6 +83,7 @@ fn a_lost_park_log_is_not_created_again_while_it_held_keys() {
 
     let error = subscribe(&log, "billing").unwrap_err();
     assert!(error.to_string().contains("the progress says that keys are parked"), "{error}");
+    assert!(error.to_string().contains("After losing a park log"), "{error}");
     assert!(!park_log.exists());
 }
 
@@ -162,4 +165,17 @@ fn the_advice_for_a_record_without_a_key_works_with_a_park_log() {
     assert!(error.contains(r#"set `absent_key` to "serial""#), "{error}");
     let settings = toml::from_str(r#"absent_key = "serial""#).unwrap();
     assert!(run(builder().settings(&settings)).unwrap().1.contains(&"2".to_owned()));
+}
+
+#[cfg(feature = "serde")]
+#[test]
+fn failing_a_record_without_a_key_needs_an_ordering_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = source(folder.path(), []);
+    let settings = toml::from_str(r#"absent_key = "fail""#).unwrap();
+    let builder = || log.subscribe("billing").settings(&settings);
+    let error = builder().build().unwrap_err().to_string();
+    assert!(error.contains("needs `ordering_key`"), "{error}");
+    drop(builder().ordering_header("entity").build().unwrap());
+    drop(builder().absent_key(AbsentKey::Serial).build().unwrap());
 }

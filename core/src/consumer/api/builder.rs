@@ -674,6 +674,7 @@ impl ConsumerBuilder {
     /// consumer, because a tombstone would otherwise lose its order with the updates of its entity.
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.options.absent_key = policy;
+        self.options.needs_ordering_key = false;
         self.options.chooses_absent_key = false;
         self
     }

@@ -109,6 +109,8 @@ pub(crate) struct Options {
     pub(crate) has_inbox: bool,
     /// [`AbsentKey::Reject`] also applies to a record without an ordering key.
     pub(crate) rejects_unkeyed: bool,
+    /// The settings say `absent_key = "fail"`, which only an ordering key can honour.
+    pub(crate) needs_ordering_key: bool,
     pub(crate) forget: Option<Forget>,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
@@ -185,6 +187,7 @@ impl Default for Options {
             controls: None,
             has_inbox: false,
             rejects_unkeyed: false,
+            needs_ordering_key: false,
             forget: None,
             guest_of: Vec::new(),
             fences: Vec::new(),
@@ -323,6 +326,12 @@ impl Options {
             return refuse(
                 "`global_order` requires exactly one partition; use a single-partition log, \
                  `Order::PerGroup` or `Order::PerPartition`",
+            );
+        }
+        if self.needs_ordering_key && self.extractor.is_none() {
+            return refuse(
+                "`absent_key = \"fail\"` needs `ordering_key` or `ordering_header`; set one, or choose \"serial\", \
+                 \"spread\" or \"stop\"",
             );
         }
         let uuids: HashSet<_> = logs.iter().map(|log| log.info().uuid).collect();

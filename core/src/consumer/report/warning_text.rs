@@ -199,7 +199,8 @@ impl fmt::Display for Warning {
                 if let Some(group) = group {
                     write!(f, " of key \"{}\"", wording::key(group))?;
                 }
-                write!(f, " {becomes}: {error}")
+                // The park log may still refuse the record. Applications match on `becomes`, so only the text says so.
+                write!(f, " {}: {error}", becomes.replace("is parked", "is being parked"))
             }
             Self::ClaimWaits { partition, error } => {
                 write!(f, "cannot claim partition {partition}, retrying: {error}")
@@ -318,7 +319,7 @@ impl fmt::Display for Warning {
             Self::TurnSlow { partition, offset, group, for_how_long } => write!(
                 f,
                 "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
-                 key's later records wait for it; if the handler hangs, set a timeout",
+                 key's later records wait for it; if the handler hangs, set or lower its timeout",
                 GroupName(group)
             ),
             Self::DrainSlow { partition, turns, for_how_long, remedy } => write!(

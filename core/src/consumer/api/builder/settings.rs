@@ -233,11 +233,13 @@ impl ConsumerBuilder {
 
     const fn absent_key_named(mut self, name: AbsentKeyName) -> Self {
         self.options.rejects_unkeyed = matches!(name, AbsentKeyName::Stop);
-        self.absent_key(match name {
+        self = self.absent_key(match name {
             AbsentKeyName::Serial => AbsentKey::Serial,
             AbsentKeyName::Spread => AbsentKey::Spread,
             AbsentKeyName::Stop | AbsentKeyName::Fail => AbsentKey::Reject,
-        })
+        });
+        self.options.needs_ordering_key = matches!(name, AbsentKeyName::Fail);
+        self
     }
 }
 

@@ -19,6 +19,7 @@ use crate::dead_letter::{
 };
 use crate::log::{Batch, CleanupPolicy, Log, Position};
 use crate::membership::OutOfRange;
+use crate::production::AFTER_A_LOSS;
 use crate::runtime::BoxFuture;
 use crate::store::Key;
 use crate::types::{
@@ -64,9 +65,9 @@ pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<()
         None => Ok(()),
         Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
             "keys are held in dead-letter log {name}, which no configured policy uses; continuing would \
-             reorder their records; configure that log again, as in `on_exhausted`; if it is gone, seek back to \
-             replay their records, and run \
-             once with {}; if you use a mirror of it, {AFTER_A_COPY}",
+             reorder their records; if that log was deleted or recreated, follow {AFTER_A_LOSS}: seek back to replay \
+             their records, and run once with {}; if it still exists, name it in a policy such as `on_exhausted`; \
+             if you use a mirror of it, {AFTER_A_COPY}",
             Remedy::AbandonLetters
         )).with_remedy(Remedy::AbandonLetters)),
     }

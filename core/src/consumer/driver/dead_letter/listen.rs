@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::{Either, select};
 
-use super::report::{back_off, truncated};
+use super::report::{back_off, fail, truncated};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::Unread;
 use crate::dead_letter::{ControlRecord, Spans, end_of, for_each, read_next};
@@ -47,7 +47,7 @@ pub(super) async fn listen_loop(engine: &Engine, number: usize) {
                 listener.ignore_unread();
                 back_off(engine, number, &error).await;
             }
-            Err(error) => return engine.fail(error),
+            Err(error) => return fail(engine, number, error),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use futures::future::join_all;
 
-use super::report::{back_off, log_retry, report_loss};
+use super::report::{back_off, fail, log_retry, report_loss};
 use super::views::read_earlier;
 use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
 use crate::consumer::engine::Engine;
@@ -223,7 +223,7 @@ async fn store(engine: &Engine, write: ControlWrite) -> bool {
     match error {
         None => return true,
         Some(error) if error.is_transient() => log_retry(engine, log, &error),
-        Some(error) => engine.fail(error),
+        Some(error) => fail(engine, log, error),
     }
     false
 }

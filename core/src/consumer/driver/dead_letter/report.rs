@@ -5,6 +5,7 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{Loss, Replaced, ReplacedLetters};
 use crate::log::Log;
+use crate::production::AFTER_A_LOSS;
 use crate::types::{Partition, PartitionId};
 use crate::{Error, ErrorKind, Remedy};
 
@@ -27,6 +28,18 @@ pub(super) fn log_retry(engine: &Engine, log: usize, error: &Error) {
             engine.config.dead_letter_logs[log].info().name
         );
     }
+}
+
+/// Stops the consumer for a permanent error of a dead-letter log.
+pub(super) fn fail(engine: &Engine, log: usize, error: Error) {
+    if error.kind() != ErrorKind::NotFound {
+        return engine.fail(error);
+    }
+    let hint = format!(
+        "cannot find dead-letter log \"{}\" any more; if it was deleted, follow {AFTER_A_LOSS}",
+        engine.config.dead_letter_logs[log].info().name
+    );
+    engine.fail(engine.config.error(ErrorKind::NotFound).with_hint(hint).caused_by(error));
 }
 
 /// Warns about deleted dead letters, or fails if newer records would overtake them.

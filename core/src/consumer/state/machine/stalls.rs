@@ -48,7 +48,7 @@ impl State {
         let reserve =
             if self.config.options.tenant.is_some() { tenant_reserve(turns_max) } else { 0 };
         (running >= (turns_max - reserve).max(1) && later(self.running.last_start()?, time) <= now).then(|| format!(
-            "the concurrency is used up by turns that have run for over {time:?} ({running}); if they hang, set a timeout"
+            "the concurrency is used up by turns that have run for over {time:?} ({running}); if they hang, set or lower their timeout"
         ))
     }
 
