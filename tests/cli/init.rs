@@ -44,6 +44,33 @@ pub(crate) fn check(folder: &Folder, log: &str, name: &str) {
 }
 
 #[test]
+fn the_settings_fit_the_timeout_and_a_long_one_turns_handovers_on() {
+    let folder = Folder::new();
+    for (option, [timeout, drain, retry], grace, hands_over) in [
+        ("", ["25s", "30s", "10m"], 50, false),
+        (" --timeout 5s", ["5s", "30s", "10m"], 50, false),
+        (" --timeout 30s", ["30s", "35s", "10m"], 55, false),
+        (" --timeout 30.5s", ["30s 500ms", "35s 500ms", "10m"], 56, true),
+        (" --timeout 8m", ["8m", "8m 5s", "24m"], 505, true),
+    ] {
+        let config = folder.ok(&format!("init orders --subscription billing{option}"));
+        for part in [
+            format!("\nturn_timeout = {timeout:?}\n"),
+            format!("\ndrain_within = {drain:?}\n"),
+            format!("\nretry_for = {retry:?}\n"),
+            format!("grace period of {grace} s"),
+            format!("\n{}hand_over_after = \"2s\"\n", if hands_over { "" } else { "# " }),
+            "All members need version 0.1.6".to_owned(),
+        ] {
+            assert!(config.contains(&part), "{part}: {config}");
+        }
+        folder.write("c.toml", config);
+        folder.ok("consume orders --subscription billing --config c.toml --until-end");
+    }
+    folder.refuses("init orders --subscription billing --timeout 0", 2, "above zero");
+}
+
+#[test]
 fn a_file_log_is_set_up() {
     let folder = Folder::new();
     check(&folder, "orders", "billing/eu");
@@ -132,6 +159,10 @@ fn a_topic_is_set_up_with_the_properties_of_a_java_client() {
     let refused = folder.run(&format!("init {log} reader --subscription {name}"));
     refused.fails(&["lacks the permission Write", "\nkafka-acls.sh ", "--operation Write"]);
 
+    // The user may create the topics "open-parked" and so on, but may not use the consumer group "open".
+    let refused = folder.run(&format!("init {log} writer --subscription open"));
+    refused.fails(&["Read on consumer group", "--group open --add"]);
+
     let unfit =
         procession::KafkaLog::connect(variable("PROCESSION_KAFKA"), format!("{name}-2-parked"));
     unfit
@@ -142,5 +173,15 @@ fn a_topic_is_set_up_with_the_properties_of_a_java_client() {
     let changes = "--add-config cleanup.policy=delete,retention.ms=-1,max.message.bytes=1114124";
     for _ in 0..2 {
         folder.run(&format!("init {log} writer --subscription {name}-2")).fails(&[changes]);
+    }
+
+    let limited = procession::KafkaLog::connect(variable("PROCESSION_KAFKA"), format!("{name}-3"));
+    let limited = limited.create(1.try_into().unwrap(), 1).topic_config("retention.ms", "3600000");
+    limited.connect_blocking().unwrap();
+    let consume =
+        format!("consume {log} writer --subscription {name}-3 --until-end --config c.toml");
+    for (topic, problem) in [(3, "retention.ms=3600000, but needs -1"), (4, "does not exist")] {
+        folder.write("c.toml", format!("on_exhausted.park.beside_source = '{name}-{topic}'"));
+        folder.run(&consume).fails(&[problem]);
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
             );
             Some(DEFAULT_BATCH_BYTES)
         }
-        // The documented ACLs do not require that permission.
+        // That permission is optional.
         Err(Code::TopicAuthorizationFailed) => None,
         Err(code) => {
             tracing::info!(

@@ -43,7 +43,8 @@ impl KafkaLog {
     /// group of that name.
     ///
     /// Members may run on any machine. Kafka divides the partitions among them and any other
-    /// clients in the group that use the same [`Protocol`](crate::Protocol).
+    /// clients in the group that use the same [`Protocol`](crate::Protocol). Those do not know which keys are
+    /// parked or cascaded, and would run their newer records, so stop them before you use such a policy.
     ///
     /// By default, progress is committed to the group every 250 ms while it changes. A commit holds
     /// the offset of the first unfinished record and, in its metadata, the finished ranges above

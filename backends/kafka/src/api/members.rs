@@ -108,7 +108,7 @@ impl MemberLookup {
     }
 }
 
-fn ask(client: &MetadataClient, group: &str) -> Result<Vec<GroupMember>, Error> {
+pub(super) fn ask(client: &MetadataClient, group: &str) -> Result<Vec<GroupMember>, Error> {
     client
         .ask_coordinator(|client| group_members(client.client(), group, DESCRIBE_WITHIN))
         .map_err(|code| from_code(format!("list the members of subscription {group:?}"), code))
@@ -141,7 +141,7 @@ fn describe(
 }
 
 /// Such as `billing@10.0.0.7/5e0c44a1`. Replicas often share a client id, and sometimes a host.
-fn foreign_name(member: &GroupMember) -> String {
+pub(super) fn foreign_name(member: &GroupMember) -> String {
     let label = if member.instance_id.is_empty() { &member.client_id } else { &member.instance_id };
     let label: String = label.chars().take(64).collect();
     let end: String = member.id.chars().skip(member.id.chars().count().saturating_sub(8)).collect();

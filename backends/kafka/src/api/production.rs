@@ -2,17 +2,21 @@
 
 mod commands;
 mod facts;
+mod group;
 mod needs;
+mod topic;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use procession_core::production::{Past, Role, Setup};
-use procession_core::{ConsumerBuilder, Error, ErrorKind};
+use procession_core::production::{Role, Setup};
+use procession_core::{ConsumerBuilder, Error};
 
 use self::commands::Commands;
-use self::facts::Facts;
-use self::needs::{Needs, Severity};
+use self::facts::{Facts, why_unchecked};
+use self::group::Group;
+use self::needs::Needs;
+use self::topic::Topic;
 use super::log::KafkaLog;
 use crate::cluster::sleep_before_retry;
 use crate::config::KafkaOptions;
@@ -61,9 +65,13 @@ impl KafkaLog {
     /// If the future is dropped, some topics may have been created. The call can be repeated.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config), with the commands for an administrator, if:
+    /// [`Config`](procession_core::ErrorKind::Config), with the commands for an administrator, if:
     /// - a topic is missing and this user may not create it, or the user may not read and write one;
-    /// - a topic's settings would lose records, or the park topic holds other records;
+    /// - the user may not read the source or the consumer group;
+    /// - a topic's settings would lose records, which only a user with DescribeConfigs can tell;
+    /// - the park topic holds other records;
+    /// - the consumer group has members of another client, which would run the newer records of a parked key. They are
+    ///   recognized only if this log sets no `client.id`;
     /// - the park topic is missing although the committed progress has parked keys.
     ///
     /// Otherwise those of [`connect_blocking`](KafkaOptions::connect_blocking).
@@ -73,7 +81,7 @@ impl KafkaLog {
     ) -> Result<ConsumerBuilder, Error> {
         let mut setup = Setup::new(name)?;
         let builder = self.subscribe(Arc::clone(setup.subscription()));
-        let topics = self.set_up(&[], &mut setup).await?;
+        let topics = self.set_up_for(Purpose::Start, &[], &mut setup).await?;
         let [parked, controls, progress] = setup.finish(topics)?;
         Ok(builder.for_production(parked).controls(controls).progress_overflow(progress))
     }
@@ -86,159 +94,138 @@ impl KafkaLog {
         others: &[Self],
         setup: &mut Setup,
     ) -> Result<Option<[Self; 3]>, Error> {
-        let sources: Vec<_> = [self].into_iter().chain(others).collect();
-        let mut facts = Vec::new();
-        for source in &sources {
-            if ROLES.iter().any(|role| role.log_name(setup.subscription()) == source.topic()) {
-                return Err(setup.name_is_taken(source.topic()));
-            }
-            facts.push(Facts::read(source).await?);
-        }
-        let mut topics = Vec::new();
-        for role in ROLES {
-            let options = self.options().for_own_topic(role.log_name(setup.subscription()));
-            let topic = Topic {
-                role,
-                needs: Needs::new(role, &facts),
-                commands: Commands::new(&options),
-                options,
-                sources: &sources,
-            };
-            topics.extend(topic.set_up(setup).await?);
-        }
-        Ok(topics.try_into().ok())
+        self.set_up_for(Purpose::Prepare, others, setup).await
     }
-}
 
-/// One of the subscription's own topics.
-struct Topic<'a> {
-    role: Role,
-    options: KafkaOptions,
-    needs: Needs,
-    commands: Commands,
-    sources: &'a [&'a KafkaLog],
-}
-
-enum Found {
-    Open(KafkaLog),
-    Missing,
-    /// Brokers do not say whether such a topic exists.
-    Denied,
-}
-
-impl Topic<'_> {
-    async fn set_up(&self, setup: &mut Setup) -> Result<Option<KafkaLog>, Error> {
-        let name = &self.options.topic;
-        let (mut found, mut past) = (self.open().await?, Past::New);
-        if matches!(found, Found::Missing) {
-            past = self.read_past(setup.subscription()).await?;
-            // Another replica may have created the topic and committed that progress since.
-            found = self.open().await?;
-        }
-        let log = match found {
-            Found::Open(log) => {
-                setup.add(self.role, name);
-                log
-            }
-            Found::Missing => match self.create(past, setup).await? {
-                Some(log) => log,
-                None => return Ok(None),
-            },
-            Found::Denied => {
-                setup.add(self.role, name);
-                setup.refuse(format!("this user may not access topic {name:?}"));
-                setup.suggest(self.commands.create(&self.needs));
-                setup.suggest(self.commands.allow());
-                return Ok(None);
-            }
+    async fn set_up_for(
+        &self,
+        purpose: Purpose,
+        others: &[Self],
+        setup: &mut Setup,
+    ) -> Result<Option<[Self; 3]>, Error> {
+        let sources: Vec<_> = [self].into_iter().chain(others).cloned().collect();
+        let names = ROLES.map(|role| (role, role.log_name(setup.subscription())));
+        let plan = Plan {
+            options: self.options(),
+            sources: &sources,
+            names: &names,
+            creates: true,
+            holds_keys: purpose == Purpose::Start,
         };
-        self.check(&log, setup).await?;
-        Ok(Some(log))
+        Ok(plan.run(setup).await?.try_into().ok())
     }
+}
 
-    async fn open(&self) -> Result<Found, Error> {
-        let deadline = Instant::now() + self.options.connect_within;
-        loop {
-            return match self.options.clone().await {
-                Ok(log) => Ok(Found::Open(log)),
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Found::Missing),
-                Err(error) if error.kind() == ErrorKind::Denied => Ok(Found::Denied),
-                // A topic that another replica is creating has no leader yet.
-                Err(error) if error.is_retryable() && pause(deadline).await? => continue,
-                Err(error) => Err(error),
-            };
-        }
+impl KafkaOptions {
+    /// Checks the topics `names` in this cluster as `subscribe_for_production` does, but creates none. Returns those
+    /// that it can open. `sources` is empty for a pattern. For `procession consume`.
+    #[doc(hidden)]
+    pub async fn check_own_topics(
+        &self,
+        sources: &[KafkaLog],
+        names: &[(Role, String)],
+        holds_keys: bool,
+        setup: &mut Setup,
+    ) -> Result<Vec<KafkaLog>, Error> {
+        Plan { options: self, sources, names, creates: false, holds_keys }.run(setup).await
     }
+}
 
-    async fn read_past(&self, subscription: &str) -> Result<Past, Error> {
-        let mut past = Past::New;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// No consumer starts yet, so the old members may still run.
+    Prepare,
+    Start,
+}
+
+/// The set-up of one subscription.
+struct Plan<'a> {
+    options: &'a KafkaOptions,
+    sources: &'a [KafkaLog],
+    names: &'a [(Role, String)],
+    /// Whether missing topics are created.
+    creates: bool,
+    /// A consumer that parks or cascades keys is about to join.
+    holds_keys: bool,
+}
+
+impl Plan<'_> {
+    /// Returns the topics that can be opened.
+    async fn run(&self, setup: &mut Setup) -> Result<Vec<KafkaLog>, Error> {
+        let (mut facts, mut is_denied) = (Vec::new(), false);
         for source in self.sources {
-            match source.store().progress(subscription).await {
-                Ok(progress) => past = past.max(Past::of(progress.iter().flatten())),
-                // An administrator's login may lack the group. A consumer still stops if parked keys are missing.
-                Err(error) if error.kind() == ErrorKind::Denied => {}
-                Err(error) => return Err(error),
+            let name = source.topic();
+            if self.names.iter().any(|(_, own)| own == name) {
+                return Err(setup.name_is_taken(name));
             }
+            let found = Facts::read(source).await?;
+            if found.denied.contains(&"Read") {
+                setup.refuse(format!("this user lacks the permission Read on topic {name:?}"));
+                is_denied = true;
+            }
+            facts.push(found);
         }
-        Ok(past)
+        let commands = Commands::new(self.options);
+        let mut opened = Vec::new();
+        for (role, name) in self.names {
+            let mut topic = Topic {
+                role: *role,
+                options: self.options.for_own_topic(name.clone()),
+                needs: Needs::new(*role, &facts),
+                commands: &commands,
+                sources: self.sources,
+                creates: self.creates,
+                is_denied: false,
+            };
+            let log = topic.set_up(setup).await?;
+            is_denied |= topic.is_denied;
+            opened.extend(log.map(|log| (log, topic.needs)));
+        }
+        if let Some(log) = self.sources.first().or_else(|| opened.first().map(|(log, _)| log)) {
+            let group = Group::read(log, setup.subscription()).await?;
+            is_denied |= matches!(group, Group::Denied);
+            group.check(self.holds_keys, setup);
+        }
+        if is_denied {
+            self.suggest_permissions(&commands, setup);
+        }
+        self.warn_of_unchecked(&opened, setup.subscription());
+        Ok(opened.into_iter().map(|(log, _)| log).collect())
     }
 
-    async fn create(&self, past: Past, setup: &mut Setup) -> Result<Option<KafkaLog>, Error> {
-        let (name, command) = (&self.options.topic, self.commands.create(&self.needs));
-        if !setup.may_create(self.role, name, past, &command) {
-            return Ok(None);
+    /// Suggests all that a consumer needs, because one missing permission can hide another.
+    fn suggest_permissions(&self, commands: &Commands, setup: &mut Setup) {
+        let own: Vec<_> = self.names.iter().map(|(_, name)| name.as_str()).collect();
+        setup.suggest(commands.allow("topic", &own, &["Read", "Write", "DescribeConfigs"]));
+        let sources: Vec<_> = self.sources.iter().map(KafkaLog::topic).collect();
+        if !sources.is_empty() {
+            setup.suggest(commands.allow("topic", &sources, &["Read", "DescribeConfigs"]));
         }
-        let mut options =
-            self.options.clone().create(self.needs.partitions(), self.needs.replicas());
-        for (name, value) in self.needs.properties() {
-            options = options.topic_config(name, value);
-        }
-        match options.await {
-            Ok(log) => {
-                setup.add_created(self.role, name, past);
-                Ok(Some(log))
-            }
-            Err(error) => {
-                setup.add(self.role, name);
-                setup.refuse(format!("cannot {error}"));
-                setup.suggest(command);
-                if error.kind() == ErrorKind::Denied {
-                    setup.suggest(self.commands.allow());
-                }
-                Ok(None)
-            }
-        }
+        setup.suggest(commands.allow("group", &[setup.subscription()], &["Read"]));
     }
 
-    async fn check(&self, log: &KafkaLog, setup: &mut Setup) -> Result<(), Error> {
-        let (name, facts) = (&self.options.topic, Facts::read(log).await?);
-        if !facts.denied.is_empty() {
-            let denied = facts.denied.join(" and ");
-            setup.refuse(format!("this user lacks the permission {denied} on topic {name:?}"));
-            setup.suggest(self.commands.allow());
-        } else if self.role == Role::Parked {
-            setup.check_content(name, log).await;
-        }
-        let misfits = self.needs.misfits(&facts);
-        for misfit in &misfits {
-            let problem = format!("topic {name:?} has {misfit}");
-            match misfit.severity {
-                Severity::Refuse => setup.refuse(problem),
-                Severity::Warn => setup.warn(problem),
+    /// Logs one line for all topics whose properties cannot be read.
+    fn warn_of_unchecked(&self, opened: &[(KafkaLog, Needs)], subscription: &str) {
+        let all = self.sources.iter().chain(opened.iter().map(|(log, _)| log));
+        let unchecked: Vec<_> = all.filter_map(|log| Some((log, why_unchecked(log)?))).collect();
+        let Some((first, code)) = unchecked.first() else { return };
+        // This line replaces the one that names only the first topic.
+        first.0.clients.is_first_unchecked_topic();
+        let names: Vec<_> = unchecked.iter().map(|(log, _)| format!("{:?}", log.topic())).collect();
+        let mut parts = vec![
+            format!("cannot check the settings of {}: {code}", names.join(", ")),
+            "grant DescribeConfigs on them, or check them yourself, because wrong ones lose parked records and pauses"
+                .to_owned(),
+        ];
+        for (log, needs) in opened {
+            if why_unchecked(log).is_some() {
+                let properties = needs.properties().into_iter();
+                let wanted: Vec<_> = properties.map(|(name, it)| format!("{name}={it}")).collect();
+                parts.push(format!("{:?} needs {}", log.topic(), wanted.join(", ")));
             }
+            parts.extend(needs.guess());
         }
-        if !misfits.is_empty() {
-            setup.suggest(self.commands.alter(&misfits));
-        }
-        if facts.replicas < self.needs.replicas() {
-            setup.warn(format!(
-                "topic {name:?} has a replication factor of {}, but its source has {}; raise it with \
-                 `kafka-reassign-partitions.sh`",
-                facts.replicas,
-                self.needs.replicas()
-            ));
-        }
-        Ok(())
+        tracing::warn!(target: "procession::kafka", subscription, "{}", parts.join("; "));
     }
 }
 

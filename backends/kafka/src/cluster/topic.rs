@@ -154,21 +154,22 @@ pub(crate) fn identify(
     }
 }
 
-/// Creates the topic unless it exists.
+/// Creates the topic unless it exists. Returns whether this call has created it.
 pub(crate) fn create(
     metadata_client: &MetadataClient,
     options: &KafkaOptions,
     partitions: NonZeroU32,
     replicas: u16,
     deadline: Instant,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let KafkaOptions { topic, topic_config, .. } = options;
     let size = (i32::try_from(partitions.get()).unwrap_or(i32::MAX), i32::from(replicas));
     let left = time_left(deadline);
     match create_topic(&metadata_client.client(), topic, size, topic_config, left) {
-        Ok(()) | Err((Code::TopicAlreadyExists, _)) => Ok(()),
+        Ok(()) => Ok(true),
+        Err((Code::TopicAlreadyExists, _)) => Ok(false),
         // Brokers check the Create right before they check whether the topic exists.
-        Err(_) if count_partitions(metadata_client, topic, deadline, false).is_ok() => Ok(()),
+        Err(_) if count_partitions(metadata_client, topic, deadline, false).is_ok() => Ok(false),
         Err((code, reason)) => {
             Err(Error::new(kind_of_change(code), format!("create topic \"{topic}\""))
                 .with_hint(reason)

@@ -29,12 +29,15 @@ use crate::router::{Murmur2, splits_partitions};
 /// | Produce | Topic | Write |
 /// | Produce, before Kafka 2.8 | Also the cluster | IdempotentWrite |
 /// | Dead-letter, park or redrive | The dead-letter or park topic | Read and Write |
+/// | Store controls, or progress that overflows | The controls or progress topic | Read and Write |
 /// | Use `exactly_once` | Transactional ids with the prefix `SUBSCRIPTION/`, and the output topics | Write |
 /// | Query `lag` | Topic and consumer group | Describe, which Read implies |
 /// | `create` a missing topic | Topic | Create |
 /// | `resize` | Topic | Alter |
 /// | | Its consumer groups; to list them all, the cluster | Describe |
-/// | Check retention, compaction and the size limit (optional) | Topic | DescribeConfigs |
+/// | Check retention, compaction and the size limit | The source, and the park, controls and progress topics | DescribeConfigs |
+///
+/// A client also works without DescribeConfigs. It then warns once, and accepts a topic that loses parked records.
 ///
 /// # Rejected credentials
 /// When a broker rejects the credentials, sends and reads fail with `Denied` within seconds. A

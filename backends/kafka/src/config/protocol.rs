@@ -6,7 +6,8 @@
 pub enum Protocol {
     /// Incremental rebalancing (`cooperative-sticky`): only partitions that move are revoked. All
     /// members must use it, so choose [`Eager`](Self::Eager) while the consumer group includes
-    /// clients that do not.
+    /// clients that do not. Do not park or cascade keys while it includes other clients than
+    /// procession, which would run the newer records of those keys.
     #[default]
     Cooperative,
     /// Eager rebalancing (`range` or `roundrobin`, whichever the other members use): every rebalance

@@ -90,6 +90,11 @@ pub(crate) fn explain(code: Code) -> String {
              broker's reason is logged)"
                 .to_owned()
         }
+        Code::GroupAuthorizationFailed => {
+            format!(
+                "{code}; a consumer needs Read on the consumer group that has its subscription's name"
+            )
+        }
         Code::PolicyViolation => format!("{code}; the broker may be throttling this client"),
         _ => code.to_string(),
     }

@@ -7,7 +7,7 @@ use futures::executor::block_on;
 use procession_core::{Batch, Budget, Error, ErrorKind, Log, Partition, Policy, Record, Turn};
 use procession_kafka::KafkaOptions;
 
-use crate::support::{collect_logs, take_logs, topic_name};
+use crate::support::{Admin, broker, collect_logs, take_logs, topic_name};
 use crate::{consume, minimal_topic, promptly, read, scram};
 
 fn options(topic: &str) -> KafkaOptions {
@@ -48,6 +48,43 @@ fn a_consumer_without_describe_configs_logs_that_once() {
     let lines = topics.iter().flat_map(|topic| take_logs(topic));
     let lines: Vec<_> = lines.filter(|line| line.contains("uthoriz")).collect();
     assert!(matches!(&lines[..], [line] if line.contains("DescribeConfigs")), "{lines:?}");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn without_describe_configs_the_production_call_names_what_each_topic_needs() {
+    collect_logs();
+    let name = minimal_topic(&[]);
+    let source = options(&name).set("client.rack", &name).connect_blocking().unwrap();
+    let error = block_on(source.subscribe_for_production(&*name)).unwrap_err().to_string();
+    assert!(error.contains("max.message.bytes=1114124 is a guess"), "{error}");
+    let (user, read) = ("--add --allow-principal User:writer", "--operation Read");
+    for grant in [
+        format!(
+            "--topic {name}-progress {user} {read} --operation Write --operation DescribeConfigs"
+        ),
+        format!("--topic {name} {user} {read} --operation DescribeConfigs"),
+        format!("--group {name} {user} {read}"),
+    ] {
+        assert!(error.contains(&grant), "{grant}: {error}");
+    }
+
+    for role in ["parked", "controls", "progress"] {
+        block_on(Admin::new(&broker()).create(&format!("{name}-{role}"), 1, &[]));
+    }
+    take_logs(&name);
+    let builder = block_on(source.subscribe_for_production(&*name)).unwrap();
+    promptly(builder.until_end().run(|_| async { Ok::<_, Error>(()) })).unwrap();
+    let lines: Vec<_> = take_logs(&name).into_iter().filter(|it| it.contains("uthoriz")).collect();
+    let [line] = &lines[..] else { panic!("{lines:?}") };
+    for part in [
+        "-parked\" needs cleanup.policy=delete, retention.ms=-1, retention.bytes=-1",
+        "-controls\" needs cleanup.policy=compact",
+        "-progress\" needs cleanup.policy=delete, retention.ms=2592000000",
+        "is a guess",
+    ] {
+        assert!(line.contains(part), "{part}: {line}");
+    }
 }
 
 /// The user has no right on the group id of the client that reads the backlog.

@@ -2,16 +2,20 @@
 
 use std::collections::HashMap;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use procession_core::{ConsumerBuilder, Error, Failure, Log, Policy, Record, Summary, Turn};
+use procession_core::production::Setup;
+use procession_core::{
+    ConsumerBuilder, Error, Failure, Log, Policy, Record, SeekTo, Summary, Turn,
+};
 use procession_kafka::KafkaLog;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer};
 
-use crate::support::{Admin, Cluster, broker, collect_logs, take_logs, topic_name};
+use crate::support::{Admin, Cluster, PATIENCE, broker, collect_logs, take_logs, topic_name};
 
 /// A topic with one bad record and one good one. The subscription has the same name.
 fn source(properties: &[(&str, &str)]) -> (KafkaLog, String) {
@@ -51,6 +55,7 @@ fn overrides(topic: &str) -> HashMap<String, String> {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn replicas_that_start_together_create_the_topics_of_init() {
     let (_, name) = source(&[]);
+    collect_logs();
     // Another client id gives each replica its own connections.
     let start = |replica: usize| {
         let options = KafkaLog::connect(broker(), &name).set("client.id", replica.to_string());
@@ -59,6 +64,8 @@ fn replicas_that_start_together_create_the_topics_of_init() {
     let [builder, ..] = thread::scope(|scope| {
         [0, 1, 2].map(|it| scope.spawn(move || start(it))).map(|it| it.join().unwrap())
     });
+    let logs = take_logs(&name);
+    assert_eq!(logs.iter().filter(|it| it.contains("created the log")).count(), 3, "{logs:?}");
     let summary = run(builder);
     assert_eq!((summary.records_done, summary.records_parked), (1, 1));
 
@@ -81,16 +88,63 @@ fn an_in_sync_count_that_the_source_sets_is_copied() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_deleted_park_topic_is_not_created_again_while_it_held_keys() {
+fn each_error_about_a_deleted_park_topic_leads_to_steps_that_work() {
+    const SECTION: &str = "After losing a park log";
     let (log, name) = source(&[]);
     run(subscribe(&log, &name).unwrap());
-    let parked = KafkaLog::connect(broker(), format!("{name}-parked"));
-    block_on(Admin::new(&broker()).delete(&format!("{name}-parked")));
+    let (admin, park_topic) = (Admin::new(&broker()), format!("{name}-parked"));
+    let parked = KafkaLog::connect(broker(), &park_topic);
+    block_on(log.producer().send(Record::new("b", "delete"))).unwrap();
+    let running = subscribe(&log, &name).unwrap().run_local(async |_| {
+        admin.delete(&park_topic).await;
+        Ok::<_, Error>(())
+    });
+    let error = block_on(running).unwrap_err().to_string();
+    assert!(error.contains(SECTION) && error.contains(&park_topic), "{error}");
     while parked.clone().connect_blocking().is_ok() {}
 
     let error = subscribe(&log, &name).unwrap_err().to_string();
     assert!(error.contains("keys are parked") && error.contains("kafka-topics.sh"), "{error}");
+    assert!(error.contains(SECTION), "{error}");
     parked.connect_blocking().unwrap_err();
+
+    block_on(admin.create(&park_topic, 1, &[("retention.ms", "-1")]));
+    let start = subscribe(&log, &name).unwrap().run_local(async |_| Ok::<_, Error>(()));
+    let error = block_on(start).unwrap_err().to_string();
+    assert!(error.contains(SECTION), "{error}");
+    block_on(log.offsets(&*name).seek(SeekTo::Earliest).execute()).unwrap();
+    assert_eq!(run(subscribe(&log, &name).unwrap().abandon_letters()).records_parked, 1);
+    assert_eq!(run(subscribe(&log, &name).unwrap()).records_parked, 0);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_consumer_that_parks_is_refused_while_another_client_is_in_its_group() {
+    let (log, name) = source(&[]);
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", broker()).set("group.id", &name);
+    let old: BaseConsumer = config.set("client.id", "old-service").create().unwrap();
+    old.subscribe(&[&name]).unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while old.assignment().unwrap().count() == 0 {
+        assert!(Instant::now() < deadline);
+        old.poll(Duration::from_millis(50));
+    }
+    let error = subscribe(&log, &name).unwrap_err().to_string();
+    assert!(error.contains("old-service@") && error.contains("stop them all"), "{error}");
+    // `init` may run before the old members stop.
+    let mut setup = Setup::new(&*name).unwrap();
+    block_on(log.set_up(&[], &mut setup)).unwrap();
+    assert!(setup.problems().is_empty(), "{setup}");
+
+    drop(old);
+    while !block_on(log.members(&name)).unwrap().is_empty() {
+        assert!(Instant::now() < deadline);
+    }
+    // A member of procession refuses no other.
+    let first = subscribe(&log, &name).unwrap().until_end();
+    block_on(first.run_local(async |_| log.subscribe_for_production(&*name).await.map(drop)))
+        .unwrap();
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The commands of Kafka's own tools that fix a topic.
+//! The commands of Kafka's own tools that fix a topic or a permission.
 
 use procession_core::production::shell_word;
 
@@ -6,8 +6,8 @@ use super::needs::{Misfit, Needs};
 use crate::config::KafkaOptions;
 
 pub(super) struct Commands {
-    /// The options that name the brokers, the login and the topic.
-    target: String,
+    /// The options that name the brokers and the login.
+    cluster: String,
     principal: String,
 }
 
@@ -22,19 +22,15 @@ impl Commands {
         let is_scram = settings.get("sasl.mechanism").is_some_and(|it| it.starts_with("SCRAM"));
         let user = settings.get("sasl.username").filter(|_| is_scram).unwrap_or("NAME");
         Self {
-            target: format!(
-                "--bootstrap-server {}{login} --topic {}",
-                shell_word(&settings.brokers),
-                options.topic
-            ),
+            cluster: format!("--bootstrap-server {}{login}", shell_word(&settings.brokers)),
             principal: shell_word(&format!("User:{user}")),
         }
     }
 
-    pub(super) fn create(&self, needs: &Needs) -> String {
+    pub(super) fn create(&self, topic: &str, needs: &Needs) -> String {
         let mut words = vec![format!(
-            "kafka-topics.sh {} --create --if-not-exists --partitions {} --replication-factor {}",
-            self.target,
+            "kafka-topics.sh {} --topic {topic} --create --if-not-exists --partitions {} --replication-factor {}",
+            self.cluster,
             needs.partitions(),
             needs.replicas()
         )];
@@ -44,17 +40,22 @@ impl Commands {
         words.join(" ")
     }
 
-    pub(super) fn alter(&self, misfits: &[Misfit]) -> String {
+    pub(super) fn alter(&self, topic: &str, misfits: &[Misfit]) -> String {
         let changes: Vec<_> =
             misfits.iter().map(|it| format!("{}={}", it.name, it.wanted)).collect();
-        format!("kafka-configs.sh {} --alter --add-config {}", self.target, changes.join(","))
+        format!(
+            "kafka-configs.sh {} --topic {topic} --alter --add-config {}",
+            self.cluster,
+            changes.join(",")
+        )
     }
 
-    pub(super) fn allow(&self) -> String {
-        format!(
-            "kafka-acls.sh {} --add --allow-principal {} --operation Read --operation Write --operation \
-             DescribeConfigs",
-            self.target, self.principal
-        )
+    /// `kind` is `topic` or `group`. Granting a permission again changes nothing.
+    pub(super) fn allow(&self, kind: &str, names: &[&str], operations: &[&str]) -> String {
+        let mut words = vec![format!("kafka-acls.sh {}", self.cluster)];
+        words.extend(names.iter().map(|name| format!("--{kind} {}", shell_word(name))));
+        words.push(format!("--add --allow-principal {}", self.principal));
+        words.extend(operations.iter().map(|name| format!("--operation {name}")));
+        words.join(" ")
     }
 }

@@ -40,10 +40,13 @@ impl Facts {
     }
 }
 
+/// Why the topic's properties cannot be read, if they cannot.
+pub(super) fn why_unchecked(log: &KafkaLog) -> Option<Code> {
+    log.0.cleanup.err().filter(|code| kind_of(*code) != ErrorKind::Timeout)
+}
+
 fn config(log: &KafkaLog) -> Result<TopicConfig, Code> {
-    if log.0.cleanup.is_err_and(|code| kind_of(code) != ErrorKind::Timeout) {
-        // This logs why the properties are unknown.
-        log.cleanup_policy();
+    if why_unchecked(log).is_some() {
         return Ok(TopicConfig::default());
     }
     describe(log.metadata_client(), log.topic(), Instant::now() + log.options().connect_within)

@@ -31,6 +31,8 @@ pub(super) struct Needs {
     /// A source sets `min.insync.replicas` itself. An inherited value is not copied, because some services forbid that.
     overrides_in_sync: bool,
     record_bytes: i64,
+    /// The size limit of a source cannot be read.
+    guesses_size: bool,
     progress_retain_ms: i64,
 }
 
@@ -59,6 +61,7 @@ impl Needs {
             in_sync: 1,
             overrides_in_sync: false,
             record_bytes: 0,
+            guesses_size: false,
             progress_retain_ms: PROGRESS_RETAIN_MS_MIN,
         };
         for Facts { partitions, replicas, config, .. } in sources {
@@ -68,6 +71,7 @@ impl Needs {
             needs.overrides_in_sync |= config.overrides(IN_SYNC);
             needs.record_bytes =
                 needs.record_bytes.max(config.number(SIZE).unwrap_or(SIZE_DEFAULT));
+            needs.guesses_size |= config.number(SIZE).is_none();
             let retain_ms =
                 config.cleanup_policy().retain_for.map_or(0, |it| it.as_millis() as i64);
             needs.progress_retain_ms = needs.progress_retain_ms.max(retain_ms);
@@ -98,6 +102,17 @@ impl Needs {
         }
         let numbers = numbers.into_iter().map(|(name, value)| (name, value.to_string()));
         [(CLEANUP, self.cleanup().to_owned())].into_iter().chain(numbers).collect()
+    }
+
+    /// What to say beside the [`properties`](Self::properties), if one of them is a guess.
+    pub(super) fn guess(&self) -> Option<String> {
+        (self.role == Role::Parked && self.guesses_size).then(|| {
+            format!(
+                "{SIZE}={} is a guess, because the source's limit cannot be read; the park topic needs {HEADROOM} \
+                 more than its source",
+                self.size()
+            )
+        })
     }
 
     /// Checks an existing topic. A property that cannot be read passes.

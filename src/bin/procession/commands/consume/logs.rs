@@ -26,7 +26,56 @@ impl<'a> Logs<'a> {
             let log = open(args, &location, IfMissing::Fail, if_locked).await?;
             sources.push((location, log));
         }
-        Ok(Self { args, sources, others: Vec::new() })
+        let logs = Self { args, sources, others: Vec::new() };
+        #[cfg(feature = "kafka")]
+        let logs = logs.with_own_topics(config).await?;
+        Ok(logs)
+    }
+
+    /// Opens the topics that the file names with `beside_source`, with the checks of `subscribe_for_production`.
+    #[cfg(feature = "kafka")]
+    async fn with_own_topics(mut self, config: &Config) -> Result<Self, CliError> {
+        use procession::Log;
+        use procession_core::production::Role;
+
+        use crate::location::{beside_source, kafka_options};
+
+        let source = &self.args.log.location;
+        let Location::Kafka { brokers, .. } = source else { return Ok(self) };
+        let mut holding = vec![config.park_when_full.as_ref()];
+        let mut named = vec![
+            (Role::Controls, config.controls.as_ref()),
+            (Role::Progress, config.progress_overflow.as_ref()),
+        ];
+        for policy in config.on_exhausted.iter().chain(&config.on_permanent) {
+            match policy {
+                PolicyName::Park(log) | PolicyName::Cascade(log) => holding.push(Some(log)),
+                PolicyName::DeadLetter(log) => named.push((Role::Parked, Some(log))),
+                PolicyName::Stop | PolicyName::Block | PolicyName::Skip => {}
+            }
+        }
+        let holds_keys = holding.iter().any(|it| matches!(it, Some(LogName::BesideSource(_))));
+        let mut names = Vec::new();
+        for (role, log) in holding.into_iter().map(|it| (Role::Parked, it)).chain(named) {
+            if let Some(LogName::BesideSource(name)) = log
+                && !names.contains(&(role, name.clone()))
+            {
+                names.push((role, name.clone()));
+            }
+        }
+        let Some((_, first)) = names.first() else { return Ok(self) };
+        let topic = |(_, log): &(Location, AnyLog)| match log {
+            AnyLog::Kafka(topic) => Some(topic.clone()),
+            _ => None,
+        };
+        let sources: Vec<_> = self.sources.iter().filter_map(topic).collect();
+        let mut setup = Setup::new(&*self.args.subscription)?;
+        let options = kafka_options(brokers, first, &self.args.log.client)?;
+        let topics = options.check_own_topics(&sources, &names, holds_keys, &mut setup).await?;
+        for topic in setup.finish(Some(topics))? {
+            self.others.push((beside_source(source, &topic.info().name), topic.into()));
+        }
+        Ok(self)
     }
 
     pub(super) async fn subscribe(&self) -> Result<ConsumerBuilder, CliError> {

@@ -11,7 +11,9 @@ use super::PollLoop;
 use crate::config::Protocol;
 use crate::group::driver::join::RECREATED_HINT;
 use crate::native::PartitionOffset;
-use crate::support::errors::{from_code, is_auth_failure, is_transient_auth_error, kind_of};
+use crate::support::errors::{
+    explain, from_code, is_auth_failure, is_transient_auth_error, kind_of,
+};
 use crate::support::logging::log_transient;
 
 /// The backoff after a failed watermark lookup.
@@ -314,12 +316,13 @@ fn hint(code: Code, reason: &str) -> String {
     match code {
         Code::InconsistentGroupProtocol => {
             format!(
-                "other members of the consumer group use a different assignment strategy; select \
-             theirs with {}, or stop them first if it is none of \
-             `cooperative-sticky`, `range` and `roundrobin`",
+                "other members of the consumer group use a different assignment strategy; stop them first; if \
+                 this consumer neither parks nor cascades keys, and theirs is `cooperative-sticky`, `range` or \
+                 `roundrobin`, you can instead select it with {}",
                 Remedy::Assignor
             )
         }
+        Code::GroupAuthorizationFailed => explain(code),
         Code::InvalidSessionTimeout => {
             "`session.timeout.ms` must be between the broker's `group.min.session.timeout.ms` \
              and `group.max.session.timeout.ms` (6000 and 1800000 by default)"
