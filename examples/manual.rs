@@ -62,6 +62,9 @@ mod manual {
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;
 
+    #[doc = include_str!("../docs/slow-handlers.md")]
+    struct SlowHandlers;
+
     #[doc = include_str!("../docs/tenants.md")]
     struct Tenants;
 

@@ -8,12 +8,14 @@ import random
 import re
 import ssl
 import subprocess
+import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from harness.effects import PERMITS, compare, permit_events
-from harness.guides import HTTP_GUIDE
+from harness.guides import HTTP_GUIDE, Guide
 from harness.processes import Process, wait_until
 from harness.run import Run
 from harness.servers import unique
@@ -114,6 +116,43 @@ def test_the_receivers_of_the_guide_get_each_record(run: Run) -> None:
     )
     assert "smaller parts" not in large.errors(), "expected full batches to fit the default limit of Express"
     assert len(express.lines()) == len(ORDERS) + 300, "expected every other order"
+
+
+@pytest.mark.ci
+def test_the_slow_receiver_runs_keys_together_and_stores_only_current_results(run: Run) -> None:
+    # Its work lasts until the test creates a file with the name of the body.
+    before, sleep, after = Guide.read("slow-handlers").block("python").partition("time.sleep(2)")
+    assert sleep, "expected the guide's receiver to sleep"
+    gate = "os.write(1, body + b'\\n')\n    while not os.path.exists(body): time.sleep(0.01)"
+    (run.folder / "slow.py").write_text(before + gate + after)
+    receiver = run.start([sys.executable, "slow.py"])
+
+    run.cli("send", "orders", "--key", "order", given="order\n" + "".join(f"{order}\n" for order in range(8)))
+    printed = run.cli("init", "orders", "--subscription=s", "--timeout=8m").output.read_text()
+    (run.folder / "slow.toml").write_text(printed)
+    consumer = run.consumer("orders", "s", "--until-end", "--config=slow.toml")
+    wait_until(lambda: len(receiver.lines()) == 8, "eight keys to run together")
+    for body in receiver.lines():
+        (run.folder / body).touch()
+    assert consumer.wait() == 0 and len(run.query("SELECT * FROM results")) == 8
+
+    def post(key: str, token: str, record: str, body: str) -> int:
+        attributes = {"fencingscope": "0", "partitionkey": key, "fencingtoken": token, "recorduid": record}
+        headers = {f"ce-{name}": value for name, value in attributes.items()}
+        return fetch(f"127.0.0.1:{run.port}", "/orders", body.encode(), headers).status
+
+    (run.folder / "quick").touch()
+    with ThreadPoolExecutor() as pool:
+        handed_over, stale = (pool.submit(post, key, "1", key, f"slow-{key}") for key in "ab")
+        wait_until(lambda: len(receiver.lines()) == 10, "both slow requests")
+        retried = post("b", "2", "b", "quick")
+        for key in "ab":
+            (run.folder / f"slow-{key}").touch()
+    assert (handed_over.result(), stale.result(), retried) == (204, 409, 204), "expected tokens to count per key"
+    assert [post("b", "3", "b", "quick"), post("b", "2", "late", "quick")] == [204, 409]
+    assert len(receiver.lines()) == 11, "expected no work for a repeat or a stale request"
+    results = run.query("SELECT id, result FROM results WHERE key IN ('a', 'b') ORDER BY id")
+    assert results == [("a", b"SLOW-A"), ("b", b"QUICK")]
 
 
 def signed(secret: str, record: str, body: bytes) -> dict[str, str]:

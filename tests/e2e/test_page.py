@@ -487,3 +487,25 @@ def test_a_pause_survives_the_restart_of_all_replicas(run: Run, browser: Browser
     wait_until(lambda: replicas.hung_turns() > before, "a turn of the resumed key", WAIT_SECONDS)
     check_charts_and_console(browser)
     print(f"replicas={len(MEMBERS)} restarts={len(replicas.started) - len(MEMBERS)} turns_while_paused=0")
+
+
+def test_a_key_that_is_handed_over_names_the_member_that_runs_it(run: Run, browser: Browser) -> None:
+    run.cli("send", "orders", "--key", "order", given="order\nslow\n")
+    (run.folder / "slow.toml").write_text('hand_over_after = "100ms"\ndrain_within = "10m"')
+    script = "echo started; until [ -e go ]; do sleep 0.1; done"
+    command = [run.binary, "consume", "orders", "--subscription=s", "--config=slow.toml", "--exec", script]
+    old = run.start([*command, "--member-name=<b>old</b>"])
+    old.printed("(started)")
+    old.send_signal(signal.SIGTERM)
+    new = run.start([*command, "--member-name=new", f"--admin=127.0.0.1:{run.port}"])
+    wait_until(lambda: "admin: " in new.errors(), "the admin server")
+
+    browser.post("/url", {"url": f"http://127.0.0.1:{run.port}/"})
+    browser.wait_for_text(GROUPS, " on <b>old</b>")
+    browser.submit("key", "slow")
+    browser.wait_for_text(STATE, "handed_over")
+    browser.wait_for_text(OWNER, "new")
+    browser.wait_for_text(f"{EXPLANATION}//dt[.='Still runs on']/../dd", "<b>old</b>")
+    (run.folder / "go").touch()
+    browser.wait_for_text(STATE, "idle")
+    assert old.wait() == 0 and not new.lines(), "expected the record to run once"
