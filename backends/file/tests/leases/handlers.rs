@@ -130,7 +130,7 @@ fn a_worker_keeps_a_turn_that_is_handed_over_until_it_ends_or_is_cancelled() {
             reply.send(Ok(())).unwrap();
         }
         let (next, reply) = new_worker.next();
-        assert_eq!(&next.payload()[..], b"1");
+        assert_eq!(next.payload(), b"1");
         assert!(next.fencing_token() > slow.fencing_token());
         reply.send(Ok(())).unwrap();
         old.join().unwrap();
