@@ -10,7 +10,7 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::partitioner::PartitionerCheck;
+use super::partitioner::{PartitionerCheck, PartitionerMismatch};
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
@@ -133,6 +133,12 @@ impl KafkaLog {
         KafkaOptions::new(brokers.into(), topic.into())
     }
 
+    /// Checks the partitioner as a producer does, but now. For the CLI; not a public API.
+    #[doc(hidden)]
+    pub async fn check_partitioner(&self) -> Option<PartitionerMismatch> {
+        self.0.partitioner_check.run(&self.0.state).await
+    }
+
     /// Creates a producer with default settings. Use [`Producer::builder`] to change them.
     #[must_use]
     pub fn producer(&self) -> Producer {
@@ -200,7 +206,9 @@ impl Log for KafkaLog {
 
     fn append(&self, batch: Batch) -> Appending {
         let info = self.info();
-        self.0.partitioner_check.start_for(self, &info, &batch);
+        if self.0.partitioner_check.is_due_for(&info, &batch) {
+            self.0.partitioner_check.start(&self.0.state, &self.0.clients);
+        }
         self.0.sender.append(&info, batch)
     }
 

@@ -11,8 +11,8 @@ use procession_core::{
     Record, Router, Stored, Want,
 };
 
-use super::log::KafkaLog;
-use crate::cluster::Isolation;
+use super::topic_state::TopicState;
+use crate::cluster::{Clients, Isolation};
 use crate::config::KafkaOptions;
 use crate::read::Reader;
 use crate::router::{ConsistentCrc32, Fnv1a, Murmur2};
@@ -47,22 +47,6 @@ pub struct PartitionerMismatch {
     pub endangered: HashSet<GroupKey>,
 }
 
-impl KafkaLog {
-    /// Makes the check of a producer now, instead of in the background. It also reports what growth could explain. For
-    /// the CLI; not a public API.
-    #[doc(hidden)]
-    pub async fn check_partitioner(&self) -> Option<PartitionerMismatch> {
-        self.0.partitioner_check.is_due.store(false, Ordering::Relaxed);
-        let info = self.info();
-        if info.partitions.get() == 1 {
-            return None;
-        }
-        // A producer need not have the right to read.
-        let samples = Samples::read(&self.0.state.reader, &info).await.ok()?;
-        samples.mismatch(&*info.router, self.options().names_router)
-    }
-}
-
 /// The check that a log makes once, when it first sends a record by its key.
 pub(super) struct PartitionerCheck {
     is_due: AtomicBool,
@@ -73,25 +57,35 @@ impl PartitionerCheck {
         Self { is_due: AtomicBool::new(!options.names_router && partitions.get() > 1) }
     }
 
-    /// Starts the check if the router has placed a record of this batch. Dead letters, controls and progress go to
+    /// Makes the check now, instead of in the background. It also reports what growth could explain.
+    pub(super) async fn run(&self, state: &TopicState) -> Option<PartitionerMismatch> {
+        self.is_due.store(false, Ordering::Relaxed);
+        let info = state.info();
+        if info.partitions.get() == 1 {
+            return None;
+        }
+        // A producer need not have the right to read.
+        let samples = Samples::read(&state.reader, &info).await.ok()?;
+        samples.mismatch(&*info.router, state.options.names_router)
+    }
+
+    /// Whether to start the check, because the router has placed a record of this batch. Dead letters, controls and progress go to
     /// partitions that do not depend on their keys.
-    pub(super) fn start_for(&self, log: &KafkaLog, info: &LogInfo, batch: &Batch) {
+    pub(super) fn is_due_for(&self, info: &LogInfo, batch: &Batch) -> bool {
         let is_routed = |(partition, record): &(Partition, Record)| {
             routed_key(record).is_some_and(|key| {
                 info.router.route(key.as_ref(), info.partitions) == partition.get()
             })
         };
-        if self.is_due.load(Ordering::Relaxed) && batch.records.as_slice().iter().any(is_routed) {
-            self.start(log);
-        }
+        self.is_due.load(Ordering::Relaxed) && batch.records.as_slice().iter().any(is_routed)
     }
 
     /// Never blocks. The thread does not hold the log, so that dropping the log still completes its sends.
-    pub(super) fn start(&self, log: &KafkaLog) {
+    pub(super) fn start(&self, state: &Arc<TopicState>, clients: &Arc<Clients>) {
         if !self.is_due.swap(false, Ordering::Relaxed) {
             return;
         }
-        let (state, clients) = (Arc::downgrade(&log.0.state), Arc::clone(&log.0.clients));
+        let (state, clients) = (Arc::downgrade(state), Arc::clone(clients));
         let check = move || {
             let _alone = clients.await_background_read();
             let Some(state) = state.upgrade() else { return };

@@ -81,12 +81,18 @@ impl Topic<'_> {
     async fn read_past(&self, subscription: &str) -> Result<Past, Error> {
         let mut past = Past::New;
         for source in self.sources {
-            match source.store().progress(subscription).await {
-                Ok(progress) => past = past.max(Past::of(progress.iter().flatten())),
-                // The check of the group reports that. A consumer still stops if parked keys are missing.
-                Err(error) if error.kind() == ErrorKind::Denied => {}
-                Err(error) => return Err(error),
-            }
+            let deadline = Instant::now() + self.options.connect_within;
+            let progress = loop {
+                match source.store().progress(subscription).await {
+                    Ok(progress) => break progress,
+                    // The check of the group reports that. A consumer still stops if parked keys are missing.
+                    Err(error) if error.kind() == ErrorKind::Denied => break Vec::new(),
+                    // A new cluster has no group coordinator yet, and one may move at any time.
+                    Err(error) if error.is_retryable() && pause(deadline).await? => {}
+                    Err(error) => return Err(error),
+                }
+            };
+            past = past.max(Past::of(progress.iter().flatten()));
         }
         Ok(past)
     }
