@@ -116,6 +116,8 @@ struct Symptoms {
     is_timeout: bool,
     /// The handler itself is faulty, so neither the dependency nor the record is to blame.
     is_bug: bool,
+    /// The contents of a record are the cause, and not the dependency.
+    is_of_record: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -126,6 +128,8 @@ enum Postponed {
     WithBulk {
         holds_tenant: bool,
     },
+    /// The handler has got only the records that are `done`, and they have succeeded.
+    Rest,
 }
 
 impl Failure {
@@ -307,7 +311,8 @@ impl Failure {
 
     /// Like [`postpone`](Self::postpone), with a reason that the group's status shows.
     pub(crate) fn postpone_for(reason: crate::Error, delay: Duration) -> Self {
-        Self { error: reason.into(), ..Self::postpone(delay) }
+        let symptoms = Symptoms { is_of_record: true, ..Symptoms::default() };
+        Self { error: reason.into(), symptoms, ..Self::postpone(delay) }
     }
 
     /// The reason from [`postpone_for`](Self::postpone_for).
@@ -371,6 +376,19 @@ impl Failure {
 /// For `Bulk` and the protocol of worker processes.
 #[doc(hidden)]
 impl Failure {
+    /// The success of a turn that was cut to its first `records`. The others run next.
+    #[must_use]
+    pub fn partly_done(records: u32) -> Self {
+        Self { postponed: Some(Postponed::Rest), ..Self::postpone(Duration::ZERO) }
+            .after_first(records)
+    }
+
+    /// Whether the contents of a record are known to be the cause.
+    #[must_use]
+    pub const fn is_of_record(&self) -> bool {
+        self.symptoms.is_of_record
+    }
+
     /// Returns a turn to the consumer, because the call that it shared has failed. Its record still counts as untried.
     #[must_use]
     pub fn with_bulk(reason: &str, delay: Duration, holds_tenant: bool) -> Self {
@@ -419,6 +437,10 @@ impl Failure {
 
     pub(crate) const fn is_with_bulk(&self) -> bool {
         matches!(self.postponed, Some(Postponed::WithBulk { .. }))
+    }
+
+    pub(crate) const fn is_partly_done(&self) -> bool {
+        matches!(self.postponed, Some(Postponed::Rest))
     }
 
     pub(crate) const fn holds_tenant(&self) -> bool {

@@ -9,13 +9,15 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use procession_core::{BoxFuture, Failure, Handle, Runtime, Timer, Turn, TurnId};
+use procession_core::{BoxFuture, Failure, GroupKey, Handle, Runtime, Timer, Turn, TurnId};
 
-use super::Bulk;
 use super::outcome::{BulkOutcome, Results, results_of};
-use super::queue::{PartId, Queue, Step, Ticket};
+use super::queue::{Limits, PartId, Queue, Step, Ticket};
+use super::{Bulk, LINGER};
 
 const WARN_EVERY: Duration = Duration::from_secs(30);
+/// How many bulks in a row must linger in vain before that is reported.
+const IDLE_LINGERS_MAX: usize = 3;
 
 pub(super) type SizeOf = Arc<dyn Fn(&Turn) -> usize + Send + Sync>;
 /// It runs the user's code only when the future is polled.
@@ -26,6 +28,7 @@ type Call = Arc<Mutex<Option<BoxFuture<'static, Results>>>>;
 
 pub(super) struct Driver {
     consumer: Handle,
+    limits: Limits,
     clock: Arc<dyn Runtime>,
     timeout: Option<Duration>,
     /// A call that has waited this long for a place does not start during a drain, which it might outlast.
@@ -42,6 +45,8 @@ struct State {
     wakers: Vec<Option<Waker>>,
     calls: HashMap<PartId, Call>,
     warned_at: Option<Instant>,
+    /// The bulks in a row that have lingered while a backlog waited behind their turns. `None` once that is reported.
+    idle_lingers: Option<usize>,
 }
 
 pub(super) struct Joined {
@@ -49,6 +54,8 @@ pub(super) struct Joined {
     turn: TurnId,
     /// `None` after the result.
     ticket: Option<Ticket>,
+    /// How many records the call gets, if that is not all.
+    cut_to: Option<u32>,
     linger: Option<Box<dyn Timer>>,
 }
 
@@ -61,7 +68,7 @@ enum Action {
 
 impl Driver {
     pub(super) fn new(consumer: Handle, bulk: Bulk, handler: Handler) -> Self {
-        let Bulk { limits, size_of, bytes_setting } = bulk;
+        let Bulk { limits, size_of, bytes_setting, .. } = bulk;
         let extension = consumer.extension();
         let queue = Queue::new(limits, extension.uncapped_concurrency());
         Self {
@@ -73,8 +80,10 @@ impl Driver {
                 wakers: Vec::new(),
                 calls: HashMap::new(),
                 warned_at: None,
+                idle_lingers: (limits.linger > LINGER && !limits.counts_records).then_some(0),
             }),
             consumer,
+            limits,
             size_of,
             bytes_setting,
             handler,
@@ -83,7 +92,9 @@ impl Driver {
 
     pub(super) fn join(self: &Arc<Self>, turn: Turn) -> Joined {
         let (id, extension) = (turn.id(), self.consumer.extension());
-        let (tenant, bytes) = (extension.tenant_of(&turn), (self.size_of)(&turn));
+        let (tenant, records) = (extension.tenant_of(&turn), turn.records().len());
+        let (turn, bytes) = self.cut_to_fit(turn, tenant.as_ref());
+        let cut_to = Some(turn.records().len()).filter(|it| *it < records).map(|it| it as u32);
         if self.timeout.is_some() {
             extension.set_turn_waiting(id, true);
         }
@@ -99,7 +110,48 @@ impl Driver {
                 self.bytes_setting
             ));
         }
-        Joined { driver: Arc::clone(self), turn: id, ticket: Some(ticket), linger: None }
+        Joined { driver: Arc::clone(self), turn: id, ticket: Some(ticket), cut_to, linger: None }
+    }
+
+    /// Shortens the turn of a window until it fits into a call. Also returns its size.
+    fn cut_to_fit(&self, mut turn: Turn, tenant: Option<&GroupKey>) -> (Turn, usize) {
+        let may_cut = |turn: &Turn| self.limits.counts_records && turn.records().len() > 1;
+        if may_cut(&turn) {
+            turn = turn.into_first(lock(&self.state).queue.records_max(tenant));
+        }
+        loop {
+            let (bytes, records) = ((self.size_of)(&turn), turn.records().len());
+            if bytes <= self.limits.bytes_max || !may_cut(&turn) {
+                return (turn, bytes);
+            }
+            let fitting = records as f64 * self.limits.bytes_max as f64 / bytes as f64;
+            turn = turn.into_first((fitting as usize).clamp(1, records - 1));
+        }
+    }
+
+    pub(super) fn end_lingers(&self) {
+        self.update(|state| state.queue.end_lingers(self.clock.now()));
+    }
+
+    /// Warns once if a long linger keeps a backlog of few keys waiting.
+    fn check_linger(&self, turns: usize) {
+        if lock(&self.state).idle_lingers.is_none() {
+            return;
+        }
+        let Limits { turns_max, linger, .. } = self.limits;
+        let load = self.consumer.load();
+        let is_idle = load.groups < turns_max / 2 && load.held.records >= turns_max as u64;
+        let mut state = lock(&self.state);
+        state.idle_lingers = state.idle_lingers.map(|count| if is_idle { count + 1 } else { 0 });
+        let is_due = state.idle_lingers.take_if(|count| *count >= IDLE_LINGERS_MAX).is_some();
+        drop(state);
+        if is_due {
+            self.consumer.extension().warn_bulk_limited(format!(
+                "a bulk has one turn of each key, so each linger of {linger:?} yields {turns} turns while {} records \
+                 wait; shorten the linger, or in Rust use `Bulk::window`",
+                load.held.records
+            ));
+        }
     }
 
     /// Wakes turns after it has released the lock.
@@ -176,6 +228,7 @@ impl Driver {
         // Without a future, another turn is leaving, and will wake the part's leader.
         let results = ready!(future.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(cx)));
         *future = None;
+        let turns = results.as_ref().map_or(0, Vec::len);
         // The call is still locked, so no turn of the part can leave.
         let unreported = self.update(|state| {
             state.calls.remove(&part);
@@ -189,6 +242,9 @@ impl Driver {
         drop(future);
         if let Some(error) = unreported {
             self.consumer.extension().warn_bulk_failed(error);
+        }
+        if turns > 0 {
+            self.check_linger(turns);
         }
         Poll::Ready(())
     }
@@ -229,7 +285,7 @@ impl Future for Joined {
     type Output = Result<(), Failure>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { driver, ticket, linger, .. } = self.get_mut();
+        let Self { driver, ticket, cut_to, linger, .. } = self.get_mut();
         let own = ticket.expect("a finished turn is not polled");
         loop {
             match driver.update(|state| driver.next_action(state, own, cx.waker())) {
@@ -243,7 +299,8 @@ impl Future for Joined {
                 }
                 Action::Return(result) => {
                     *ticket = None;
-                    return Poll::Ready(result);
+                    let partly = |records| Err(Failure::partly_done(records));
+                    return Poll::Ready(result.and_then(|()| cut_to.map_or(Ok(()), partly)));
                 }
             }
         }

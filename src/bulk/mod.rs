@@ -10,10 +10,12 @@ mod ramp;
 mod recovery;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::future::{Either, select};
+use futures::{FutureExt, StreamExt};
 use procession_core::{BoxError, Consumer, Error, ErrorKind, Handle, Summary, Turn};
 
 use self::driver::{Driver, SizeOf};
@@ -23,6 +25,8 @@ use self::queue::Limits;
 /// The default concurrency is this many full bulks.
 const CALLS: usize = 8;
 const LINGER: Duration = Duration::from_millis(5);
+/// The turns of a window start together, so their call waits only for a pause this long between two of them.
+const WINDOW_LINGER: Duration = Duration::from_millis(20);
 /// Caps the default concurrency, which would be huge if bulks are limited only by their bytes.
 const CONCURRENCY_MAX: usize = 1 << 24;
 
@@ -36,6 +40,8 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 /// Bulk::new(500).run(consumer, |turns| async move { upsert(&turns).await }).await?;
 /// # Ok(()) }
 /// ```
+///
+/// To write all records of a few seconds or minutes at once, as into one file, use a [`window`](Self::window).
 ///
 /// # Ordering
 /// A call has at most one turn of each group, and the turns of one [tenant](crate::ConsumerBuilder::tenant). A group's
@@ -59,6 +65,8 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 #[must_use]
 pub struct Bulk {
     limits: Limits,
+    /// The time of a window.
+    window: Option<Duration>,
     size_of: SizeOf,
     /// The name of the byte limit in warnings, which differs between Rust and the CLI.
     bytes_setting: &'static str,
@@ -67,18 +75,54 @@ pub struct Bulk {
 impl Bulk {
     /// Calls the handler with 1 to `turns_max` turns.
     pub fn new(turns_max: usize) -> Self {
-        let limits = Limits { turns_max, bytes_max: usize::MAX, linger: LINGER, timeout: None };
-        Self { limits, size_of: Arc::new(|_| 0), bytes_setting: "`bytes_max`" }
+        let (bytes_max, linger, timeout) = (usize::MAX, LINGER, None);
+        let limits = Limits { turns_max, counts_records: false, bytes_max, linger, timeout };
+        Self { limits, window: None, size_of: Arc::new(|_| 0), bytes_setting: "`bytes_max`" }
+    }
+
+    /// Calls the handler when `records_max` records have arrived, or when the first of them has waited for `time`.
+    ///
+    /// ```no_run
+    /// use procession::{Bulk, Consumer, Stored, Turn};
+    /// use std::time::Duration;
+    ///
+    /// # async fn write_file(records: Vec<&Stored>) -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn f(consumer: Consumer) -> Result<(), procession::Error> {
+    /// let bulk = Bulk::window(10_000, Duration::from_secs(60));
+    /// bulk.run(consumer, |turns| async move {
+    ///     write_file(turns.iter().flat_map(Turn::records).collect()).await
+    /// })
+    /// .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Each turn has all records of its key in the window, so **read [`Turn::records`]**, and not only
+    /// [`Turn::payload`]. A call has at most `records_max` records.
+    ///
+    /// A window closes earlier when it takes half of the memory [`budget`](crate::ConsumerBuilder::budget), at the end
+    /// under [`until_end`](crate::ConsumerBuilder::until_end), and a second after the first records of a newly assigned
+    /// partition. A shutdown or a handoff leaves the open window to the next owner. Retries and redrives wait for no
+    /// window.
+    ///
+    /// Tenants, [`bytes_max`](Self::bytes_max) and the small first calls under a timeout can divide a window into
+    /// several calls.
+    pub fn window(records_max: usize, time: Duration) -> Self {
+        let mut bulk = Self::new(records_max).linger(WINDOW_LINGER);
+        (bulk.window, bulk.limits.counts_records) = (Some(time), true);
+        bulk
     }
 
     /// Sets how long the first turn of a bulk waits for it to fill. The default is 5 ms. The wait is at most a tenth of
-    /// [`drain_within`](crate::ConsumerBuilder::drain_within), so that a shutdown has time for the call.
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within), and a shutdown or a handoff ends it.
+    ///
+    /// A key has only one turn in each bulk, so a long linger limits its rate. Use a [`window`](Self::window) instead.
     pub const fn linger(mut self, time: Duration) -> Self {
         self.limits.linger = time;
         self
     }
 
-    /// Limits the sum of `size_of` over the turns of a call. A larger turn goes alone. There is no limit by default.
+    /// Limits the sum of `size_of` over the turns of a call. A larger turn goes alone, except that a window
+    /// first cuts it to fewer records. There is no limit by default.
     pub fn bytes_max(
         mut self,
         bytes: usize,
@@ -102,7 +146,8 @@ impl Bulk {
     ///
     /// # Errors
     /// As [`Consumer::run`]. [`Config`](ErrorKind::Config) if a limit is 0, or if the consumer has an
-    /// [`output`](crate::ConsumerBuilder::output).
+    /// [`output`](crate::ConsumerBuilder::output). A window is also refused with `batch`, `keep_newest` or a custom
+    /// executor.
     pub async fn run<H, F, T, E>(mut self, consumer: Consumer, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Vec<Turn>) -> F + Send + Sync + 'static,
@@ -114,13 +159,17 @@ impl Bulk {
         let refusal = |hint| Error::new(ErrorKind::Config, "run a bulk handler").with_hint(hint);
         if limits.turns_max == 0 || limits.bytes_max == 0 {
             return Err(refusal(
-                "a bulk needs room for a turn; pass at least 1 to `Bulk::new` and `bytes_max`",
+                "a bulk needs room for a turn; pass at least 1 to `Bulk::new`, `Bulk::window` and `bytes_max`",
             ));
         }
         if handle.extension().has_outputs() {
             return Err(refusal(
                 "a turn would emit again each time that its call is halved; remove `output`, or use `Consumer::run`",
             ));
+        }
+        if let Some(time) = self.window {
+            let records_max = limits.turns_max.min(CONCURRENCY_MAX) as u32;
+            handle.extension().set_window(records_max, time).map_err(refusal)?;
         }
         self.prepare(&handle);
         let shared = Arc::new((handler, handle.clone()));
@@ -135,8 +184,19 @@ impl Bulk {
             }
             .boxed()
         };
+        let mut drains = handle.drains();
         let driver = Arc::new(Driver::new(handle, self, Box::new(call)));
-        consumer.run(move |turn| driver.join(turn)).await
+        let lingering = Arc::clone(&driver);
+        let end_lingers = async move {
+            loop {
+                drains.next().await;
+                lingering.end_lingers();
+            }
+        };
+        let run = consumer.run(move |turn| driver.join(turn));
+        let (Either::Left((result, _)) | Either::Right((result, _))) =
+            select(pin!(run), pin!(end_lingers)).await;
+        result
     }
 
     /// Fits the limits and the consumer to each other, and warns where that makes bulks smaller.
@@ -153,10 +213,10 @@ impl Bulk {
                  {turns_max}; remove it, or set it to a multiple of {turns_max}"
             ));
         }
-        if linger > linger_max.max(LINGER) {
+        if linger > linger_max.max(LINGER) && self.window.is_none() {
             consumer.warn_bulk_limited(format!(
-                "a bulk lingers for {linger_max:?} instead of {linger:?}, so that a shutdown has time for its call; \
-                 set `drain_within` to ten times the linger"
+                "a bulk lingers for {linger_max:?} instead of {linger:?}; set `drain_within` to ten times the linger, \
+                 or in Rust use `Bulk::window`"
             ));
         }
         self.limits.linger = linger.min(linger_max);
@@ -166,6 +226,9 @@ impl Bulk {
 
 impl fmt::Debug for Bulk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bulk").field("limits", &self.limits).finish_non_exhaustive()
+        f.debug_struct("Bulk")
+            .field("limits", &self.limits)
+            .field("window", &self.window)
+            .finish_non_exhaustive()
     }
 }

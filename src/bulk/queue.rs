@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use procession_core::{Class, Failure, GroupKey, Turn};
 use slab::Slab;
 
+use super::LINGER;
 use super::outcome::{Results, describe, failure_of};
 use super::ramp::{Call, Ramp};
 use super::recovery::{Histories, History, PROBES, Recovery};
@@ -24,12 +25,18 @@ use super::recovery::{Histories, History, PROBES, Recovery};
 /// The calls that busy lanes may have together. As many again are reserved for lanes without a call.
 const SHARED_CALLS_MIN: usize = 32;
 const SMALL_BULKS_MAX: usize = 8;
+/// A window's call waits no longer for turns that keep joining it.
+const GATHER_MAX: Duration = Duration::from_secs(1);
+/// A turn that had started before a drain may join this much later.
+const DRAIN_LAG: Duration = Duration::from_secs(1);
 /// Every turn of a failed call keeps a copy of this much of its error.
 const REASON_CHARS_MAX: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) turns_max: usize,
+    /// For a window: `turns_max` and the ramp count records, and each turn that joins renews the linger.
+    pub(super) counts_records: bool,
     pub(super) bytes_max: usize,
     pub(super) linger: Duration,
     pub(super) timeout: Option<Duration>,
@@ -70,6 +77,7 @@ pub(super) struct Queue {
     delays: usize,
     ramp: Ramp,
     small_bulks: SmallBulks,
+    drained_at: Option<Instant>,
     woken: Vec<Ticket>,
 }
 
@@ -91,14 +99,17 @@ struct Part {
     lane: LaneKey,
     tickets: Vec<Ticket>,
     stage: Stage,
-    /// The end of the linger.
+    /// The end of its first linger, and of the present one.
     due: Instant,
+    lingers_until: Instant,
+    /// Only a window counts them.
+    records: usize,
     bytes: usize,
     /// What applies to any of its turns.
     history: History,
     /// While this is above 0, its next call has only its first turn.
     probes: u8,
-    /// When its last call started.
+    /// When its last call started, or else when it was created.
     called_at: Instant,
 }
 
@@ -149,6 +160,7 @@ impl Queue {
             delays: 0,
             ramp: Ramp::new(limits.turns_max, limits.timeout),
             small_bulks,
+            drained_at: None,
             woken,
         }
     }
@@ -160,6 +172,20 @@ impl Queue {
         }
     }
 
+    /// For a window, the most records that a turn of this tenant may bring.
+    pub(super) fn records_max(&self, tenant: Option<&GroupKey>) -> usize {
+        self.ramp.turns_max(tenant)
+    }
+
+    /// A drain has begun, and waits for the turns.
+    pub(super) fn end_lingers(&mut self, now: Instant) {
+        self.drained_at = Some(now);
+        for (_, part) in self.parts.iter_mut().filter(|(_, it)| it.stage == Stage::Lingering) {
+            (part.due, part.lingers_until) = (part.due.min(now), now);
+            self.woken.push(part.tickets[0]);
+        }
+    }
+
     pub(super) fn join(
         &mut self,
         turn: Turn,
@@ -167,8 +193,9 @@ impl Queue {
         bytes: usize,
         now: impl Fn() -> Instant,
     ) -> Ticket {
-        let (Limits { turns_max, bytes_max, linger, .. }, history) =
+        let (Limits { turns_max, counts_records, bytes_max, .. }, history) =
             (self.limits, self.histories.of(&turn));
+        let records = if counts_records { turn.records().len() } else { 0 };
         let kind = match history {
             History { has_failed: true, .. } => LaneKind::Retry,
             History { turns_max: Some(_), .. } => LaneKind::Split,
@@ -176,9 +203,10 @@ impl Queue {
         };
         let key = LaneKey { tenant, kind };
         let mut open = self.lanes.get(&key).and_then(|lane| lane.open);
-        if let Some(other) =
-            open.take_if(|id| self.parts[id.0].history.turns_max != history.turns_max)
-        {
+        let fits = |it: &Part| {
+            it.history.turns_max == history.turns_max && it.records + records <= turns_max
+        };
+        if let Some(other) = open.take_if(|id| !fits(&self.parts[id.0])) {
             self.close(other);
         }
         if let Some(full) = open.take_if(|id| bytes > bytes_max - self.parts[id.0].bytes) {
@@ -186,12 +214,14 @@ impl Queue {
         }
         let id = open.unwrap_or_else(|| {
             let (lane, tickets, now) = (key.clone(), Vec::new(), now());
-            let (stage, due) = (Stage::Lingering, now + linger);
+            let (stage, due) = (Stage::Lingering, now + self.linger(now));
             let id = self.add_part(Part {
                 lane,
                 tickets,
                 stage,
                 due,
+                lingers_until: due,
+                records: 0,
                 bytes: 0,
                 history,
                 probes: 0,
@@ -201,11 +231,18 @@ impl Queue {
             id
         });
         let ticket = Ticket(self.entries.insert(Entry::In(id, turn)));
+        let renewed = counts_records.then(now).map(|now| now + self.linger(now));
         let part = &mut self.parts[id.0];
         part.tickets.push(ticket);
+        part.records += records;
         part.bytes += bytes;
         part.history.add(history);
-        if part.tickets.len() >= history.turns_max.unwrap_or(turns_max).min(self.concurrency) {
+        if let Some(until) = renewed {
+            part.lingers_until = until.min(part.called_at + GATHER_MAX);
+        }
+        if part.tickets.len() >= history.turns_max.unwrap_or(turns_max).min(self.concurrency)
+            || part.records >= turns_max
+        {
             self.close(id);
         } else if part.bytes >= bytes_max {
             self.close_for_bytes(id);
@@ -224,7 +261,9 @@ impl Queue {
         let part = &self.parts[id.0];
         match part.stage {
             _ if part.tickets[0] != ticket => Step::Wait,
-            Stage::Lingering if now() < part.due => Step::Linger { until: part.due },
+            Stage::Lingering if now() < part.lingers_until => {
+                Step::Linger { until: part.lingers_until }
+            }
             Stage::Lingering => {
                 self.make_ready(id, VecDeque::push_back);
                 self.grant_places();
@@ -263,7 +302,11 @@ impl Queue {
     pub(super) fn finish(&mut self, id: PartId, results: Results, now: Instant) -> Option<String> {
         let mut part = self.remove_part(id);
         let (key, sent) = (part.lane.clone(), part.sent().len());
-        let call = Call { tenant: key.tenant.as_ref(), turns: sent, since: part.called_at };
+        let call = Call {
+            tenant: key.tenant.as_ref(),
+            turns: self.size(part.sent()),
+            since: part.called_at,
+        };
         match &results {
             Ok(each) if each.iter().any(Result::is_ok) => self.ramp.succeeded(call, now),
             Err(failure) if failure.postpones_tenant() => self.ramp.refused(call, now),
@@ -277,6 +320,7 @@ impl Queue {
                     self.end(ticket, result, History { has_failed: true, ..History::default() });
                 }
                 self.halve(part);
+                self.await_successors(&key, now);
             }
             Err(failure) if sent == 1 => {
                 unreported = failure.is_bug().then(|| describe(&failure));
@@ -331,6 +375,33 @@ impl Queue {
             unreachable!("a part has no ended turns")
         };
         turn
+    }
+
+    /// What these turns count for the ramp.
+    fn size(&self, tickets: &[Ticket]) -> usize {
+        match self.limits.counts_records {
+            true => tickets.iter().map(|it| self.turn(*it).records().len()).sum(),
+            false => tickets.len(),
+        }
+    }
+
+    fn linger(&self, now: Instant) -> Duration {
+        let is_draining = self.drained_at.is_some_and(|at| now < at + DRAIN_LAG);
+        if is_draining { self.limits.linger.min(LINGER) } else { self.limits.linger }
+    }
+
+    /// If the concurrency is used up, the next call waits a moment for the turns that replace those of a call that has
+    /// ended. Otherwise two small parts would alternate for ever.
+    fn await_successors(&mut self, key: &LaneKey, now: Instant) {
+        let (is_saturated, linger) =
+            (self.entries.len() >= self.concurrency, self.limits.linger.min(LINGER));
+        let lane = self.lane(key);
+        let Some(id) = lane.open.filter(|id| is_saturated && lane.ready == [*id]) else { return };
+        lane.ready.clear();
+        self.rotation.retain(|it| it != key);
+        let part = &mut self.parts[id.0];
+        (part.stage, part.lingers_until) = (Stage::Lingering, now + linger);
+        self.woken.push(part.tickets[0]);
     }
 
     fn lane(&mut self, key: &LaneKey) -> &mut Lane {
@@ -547,10 +618,17 @@ impl Queue {
         lane.calls += 1;
         self.calls += 1;
         let was_open = lane.open.take_if(|it| *it == id).is_some();
-        let part = &mut self.parts[id.0];
-        let turns_max = self.ramp.turns_max(key.tenant.as_ref());
-        if part.sent().len() > turns_max {
-            let rest = part.split_off(turns_max);
+        let (sent, size_max) = (self.parts[id.0].sent(), self.ramp.turns_max(key.tenant.as_ref()));
+        let mut size = 0;
+        let exceeds = |ticket: &Ticket| {
+            size += self.size(&[*ticket]);
+            size > size_max
+        };
+        if let Some(count) =
+            sent.iter().position(exceeds).map(|it| it.max(1)).filter(|it| *it < sent.len())
+        {
+            let mut rest = self.parts[id.0].split_off(count);
+            rest.records = rest.records.saturating_sub(self.size(&self.parts[id.0].tickets));
             let rest = self.add_part(rest);
             self.lane(key).ready.push_front(rest);
             if was_open {

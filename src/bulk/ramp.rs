@@ -4,6 +4,8 @@
 //! occupy a slow sink for many timeouts, before the consumer's overload limit could act. The size doubles per round of
 //! calls. After a quick call, it grows at once to what a sink with one worker would finish in half of the timeout.
 //!
+//! For a window, all sizes are in records instead of turns.
+//!
 //! **After refusals.** A quota of records may be smaller than a bulk. So if a tenant is postponed again without a success
 //! in between, its calls are halved. A success allows calls of twice its size.
 

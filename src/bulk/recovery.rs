@@ -3,6 +3,7 @@
 //! | The failure | What follows |
 //! |---|---|
 //! | Is a timeout, or the second without an answer | The turns go back to the consumer, and return in ten parts |
+//! | Is a wait for a newer reader of one record | They are halved |
 //! | Is the first with a delay | They go back for that time, and their tenant's other calls wait too |
 //! | Is of turns from several logs | They are split by log |
 //! | Is permanent | They are halved |
@@ -62,7 +63,7 @@ struct Remembered {
 
 impl Recovery {
     pub(super) fn after_probe(failure: &Failure, probes_left: u8) -> Self {
-        if failure.class() != Class::Transient {
+        if failure.class() != Class::Transient || failure.is_of_record() {
             // The sink works, and has refused that record.
             return Self::Halve;
         }
@@ -90,7 +91,7 @@ impl History {
         turns: usize,
         has_several_logs: bool,
     ) -> Recovery {
-        let is_transient = failure.class() == Class::Transient;
+        let is_transient = failure.class() == Class::Transient && !failure.is_of_record();
         // No probe succeeds right after a record has crashed the sink.
         let may_crash =
             failure.is_unanswered() && std::mem::replace(&mut self.was_unanswered, true);
@@ -116,7 +117,8 @@ impl History {
     pub(super) const fn failed_alone(mut self, failure: &Failure) -> Self {
         // After a wait it joins a bulk again, because calls of single turns would use up a quota.
         self.was_delayed |= failure.delay().is_some() && !failure.postpones_tenant();
-        self.has_failed |= failure.delay().is_none() && !failure.is_unavailable();
+        self.has_failed |=
+            failure.delay().is_none() && !failure.is_unavailable() || failure.is_of_record();
         self
     }
 }

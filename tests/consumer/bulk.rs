@@ -2,6 +2,7 @@
 
 mod batches;
 mod incidents;
+mod windows;
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -55,7 +56,7 @@ fn a_shutdown_writes_the_bulk_that_is_filling() {
     let script = async |_: &Handle| site.world.sleep(ms(100)).await;
     let summary =
         site.during(Bulk::new(500).linger(Duration::MAX), site.builder(), |_| Ok(CALL), script);
-    assert_eq!((summary.records_done, site.sizes()), (7, vec![(ms(3000), 7)]));
+    assert_eq!((summary.records_done, site.sizes()), (7, vec![(ms(100), 7)]));
 }
 
 #[test]
@@ -375,6 +376,7 @@ fn key_of(turn: &Turn) -> usize {
 struct Call {
     at: Duration,
     keys: Vec<usize>,
+    records: usize,
 }
 
 impl Call {
@@ -441,7 +443,9 @@ impl Site {
                 let (world, ledger, calls, broken, sink) = &*shared;
                 let running =
                     checked(broken, || Vec::from_iter(turns.iter().map(|it| ledger.begin(it))));
-                let call = Call { at: world.elapsed(), keys: turns.iter().map(key_of).collect() };
+                let records = turns.iter().map(|it| it.records().len()).sum();
+                let call =
+                    Call { at: world.elapsed(), keys: turns.iter().map(key_of).collect(), records };
                 let result = sink(&call);
                 calls.lock().unwrap().push(call);
                 world.sleep(*result.as_ref().unwrap_or(&CALL)).await;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{
     Chains, CircuitFailure, ClaimOverview, Evictable, Explain, Fate, LagEvent, Overview,
@@ -47,6 +47,11 @@ extended_executor! {
     fn explain_claim(self: &Self, claim: Claim) -> Option<PartitionExplain>;
     fn head_time(self: &Self, scope: &Scope) -> Option<Timestamp>;
     fn oldest_not_stopped(self: &Self, claim: Claim, oldest: Offset) -> Option<Offset>;
+
+    // The windows of a bulk handler.
+    fn set_window(self: &mut Self, records_max: u32, time: Duration);
+    fn has_window(self: &Self) -> bool;
+    fn end_window(self: &mut Self, now: Instant);
 
     // Room in a partition, for `park_when_full` and health checks.
     fn ceiling(self: &Self, claim: Claim) -> Option<Budget>;

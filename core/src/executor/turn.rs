@@ -164,8 +164,9 @@ impl Turn {
     }
 
     /// Keeps only the first `count` records, at least one. The others run again after the turn ends.
+    #[doc(hidden)]
     #[must_use]
-    pub(crate) fn into_first(mut self, count: usize) -> Self {
+    pub fn into_first(mut self, count: usize) -> Self {
         if let OneOrMany::Many(many) = &mut self.records {
             many.truncate(count);
         }

@@ -21,8 +21,13 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let limits =
-            Limits { turns_max: 20, bytes_max: usize::MAX, linger: Duration::ZERO, timeout: None };
+        let limits = Limits {
+            turns_max: 20,
+            counts_records: false,
+            bytes_max: usize::MAX,
+            linger: Duration::ZERO,
+            timeout: None,
+        };
         Self {
             queue: Queue::new(limits, 20),
             keys: (0..20).collect(),

@@ -143,6 +143,24 @@ impl ExtensionHandle<'_> {
         }
     }
 
+    /// Makes turns start together, once `records_max` records have arrived or the first has waited for `time`. Call it
+    /// before the consumer runs.
+    ///
+    /// # Errors
+    /// The reason, if another setting does not allow that.
+    pub fn set_window(&self, records_max: u32, time: Duration) -> Result<(), &'static str> {
+        let Some(engine) = self.0.engine() else { return Ok(()) };
+        engine.locked(|state| state.set_window(records_max, time))?;
+        let room = engine.options().budget.records / 2;
+        if u64::from(records_max) > room {
+            self.warn_bulk_limited(format!(
+                "a window gets at most half of the memory budget, so it closes at {room} records instead of \
+                 {records_max}; raise `budget`"
+            ));
+        }
+        Ok(())
+    }
+
     /// Converts a handler's error as the consumer does, which can call the user's `classify`.
     #[must_use]
     pub fn classify(&self, error: BoxError) -> Failure {

@@ -4,11 +4,15 @@ use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
+use futures::StreamExt;
 use futures::future::select;
+use futures::stream::{FusedStream, poll_fn};
 
 use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::state::StopReason;
+use crate::signal::Seen;
 use crate::types::GroupKey;
 use crate::{Error, ErrorKind};
 
@@ -86,6 +90,22 @@ impl Handle {
         if let Some(engine) = self.engine.upgrade() {
             engine.update(|state, effects| state.stop(StopReason::Shutdown, effects));
         }
+    }
+
+    /// Yields an item whenever a shutdown, a handoff or a seek begins to wait for running turns.
+    ///
+    /// Use it in a loop that collects [deliveries](crate::Delivery) and completes them later. Write and complete them
+    /// at each item. Otherwise the drain waits for them until [`drain_within`](crate::ConsumerBuilder::drain_within)
+    /// has passed, and their records run again.
+    ///
+    /// Drains that began before a poll are one item. The stream never ends.
+    pub fn drains(&self) -> impl FusedStream<Item = ()> + Send + Unpin + use<> {
+        let (engine, mut seen) = (Weak::clone(&self.engine), Seen::default());
+        let drains = poll_fn(move |cx| match engine.upgrade() {
+            Some(engine) => engine.drain_began.poll_changed(&mut seen, cx).map(Some),
+            None => Poll::Pending,
+        });
+        drains.fuse()
     }
 
     /// Calls [`request_shutdown`](Self::request_shutdown) at once, and returns a future that

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::select;
 
-use super::handovers::report_expiry;
 use super::wait::{RETRY_AFTER, report_if_slow, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -138,7 +137,12 @@ fn apply(engine: &Engine, entries: &BTreeMap<String, String>, began: Instant) {
         (loaded, state.load_handovers(entries, began, now, effects))
     });
     for (partition, member) in expired {
-        report_expiry(engine, partition, &member);
+        tracing::warn!(
+            subscription = &*engine.config.subscription,
+            log = engine.config.log_name(partition),
+            "partition {}: member {member:?} has stopped renewing the turns that it handed over; their records run again",
+            engine.config.describe(partition)
+        );
     }
     if !loaded.changes.is_empty() {
         engine.notify_cancelled();

@@ -32,11 +32,7 @@ pub(super) async fn run(engine: &Engine) -> Infallible {
             let now = engine.runtime.now();
             let step = engine.update(|state, effects| state.step_handovers(now, effects));
             for (partition, why) in &step.cancelled {
-                warn(
-                    engine,
-                    *partition,
-                    &format!("cancelling turns that were handed over, because {why}"),
-                );
+                report_cancelled(engine, *partition, why);
                 engine.notify_cancelled();
             }
             jobs.extend(
@@ -92,18 +88,11 @@ async fn load(engine: &Engine) {
     engine.locked(|state| state.handover_load_ended(now));
 }
 
-pub(super) fn report_expiry(engine: &Engine, partition: PartitionId, member: &str) {
-    let text = format!(
-        "member {member:?} has stopped renewing the turns that it handed over; their records run again"
-    );
-    warn(engine, partition, &text);
-}
-
-fn warn(engine: &Engine, partition: PartitionId, text: &str) {
+fn report_cancelled(engine: &Engine, partition: PartitionId, why: &str) {
     tracing::warn!(
         subscription = &*engine.config.subscription,
         log = engine.config.log_name(partition),
-        "partition {}: {text}",
+        "partition {}: cancelling turns that were handed over, because {why}",
         engine.config.describe(partition)
     );
 }

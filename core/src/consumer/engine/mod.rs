@@ -52,6 +52,8 @@ pub(crate) struct Engine {
     pub(crate) changed: Signal,
     /// Notified when claims have completed.
     pub(crate) claimed: Signal,
+    /// Notified when partitions begin to drain.
+    pub(crate) drain_began: Signal,
     /// Notified when a source log was added or removed.
     pub(crate) logs_changed: Signal,
     /// Notified when another consumer of this process releases the suspect lease.
@@ -131,6 +133,7 @@ impl Engine {
             store,
             changed: Signal::default(),
             claimed: Signal::default(),
+            drain_began: Signal::default(),
             lease_released,
             completion: Arc::default(),
             control_requests: AtomicU64::new(0),
@@ -216,6 +219,9 @@ impl Engine {
         }
         if effects.wake_driver {
             self.changed.notify();
+        }
+        if effects.drain_began {
+            self.drain_began.notify();
         }
     }
 

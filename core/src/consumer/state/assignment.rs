@@ -363,6 +363,11 @@ impl<F: Clone> Assignment<F> {
         self.unfinished.is_none()
     }
 
+    /// Whether every owned partition has admitted the records below its end.
+    pub(super) fn is_read_to_end(&self) -> bool {
+        self.owned.values().all(|owned| owned.end.is_some_and(|end| owned.admitted >= end))
+    }
+
     /// The ends of the non-empty partitions that other members own.
     pub(super) fn ends_of_others(&self) -> Option<Vec<(PartitionId, Offset)>> {
         let all = (0..).zip(self.ends.as_ref()?).flat_map(|(log, ends)| {

@@ -27,6 +27,8 @@ pub(crate) struct Effects {
     pub(crate) wake_workers: bool,
     /// One of the driver's loops may have work.
     pub(crate) wake_driver: bool,
+    /// Code that collects turns must end them now.
+    pub(crate) drain_began: bool,
 }
 
 /// A call of `on_assigned` or `on_revoked`.
@@ -52,8 +54,9 @@ impl Effects {
             wake_consumers,
             wake_workers,
             wake_driver,
+            drain_began,
         } = self;
-        !(*wake_reader | *wake_workers | *wake_driver)
+        !(*wake_reader | *wake_workers | *wake_driver | *drain_began)
             && hook.is_none()
             && seat.is_none()
             && starts.is_empty()

@@ -22,7 +22,7 @@ impl Chains {
             false if self.takes_all => TAKEN_MAX,
             false => self.turn_records_max,
         };
-        if self.progress_bytes_max == usize::MAX || it.is_isolated() {
+        if self.progress_bytes_max == usize::MAX || it.is_isolated() || self.bulk_window.is_some() {
             return records_max;
         }
         self.records_within_limit(chain, records_max)

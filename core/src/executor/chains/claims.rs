@@ -128,6 +128,10 @@ impl Claims {
         self.ranges_max
     }
 
+    pub(super) fn limit_ranges(&mut self, ranges_max: usize) {
+        self.ranges_max = self.ranges_max.min(ranges_max);
+    }
+
     /// What the claim can get: an equal share, or more if others leave it.
     pub(super) fn share(&self, slot: u32) -> Budget {
         let ceiling = self.live(slot).map_or(Budget::ZERO, |live| live.ceiling(&self.pool));

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use super::bulk_window::Collected;
 use super::chain::{Chain, ChainTable};
 use super::cursors::Cursors;
 use super::entries::{Entries, Entry, NIL};
@@ -33,6 +34,7 @@ pub(super) struct LiveClaim {
     pub(super) cursors: Cursors,
     /// The attempts of failed records that an isolated tenant has left in the log, until they are read again or gone.
     pub(super) dropped_attempts: HashMap<Offset, u32>,
+    pub(super) collected: Collected,
     pub(super) monitor: LagMonitor,
     pub(super) search: WindowSearch,
     pub(super) horizon: Horizon,
@@ -130,6 +132,7 @@ impl LiveClaim {
             entries: Entries::default(),
             dropped_attempts: HashMap::new(),
             cursors,
+            collected: Collected::default(),
             monitor: LagMonitor::default(),
             search: WindowSearch::default(),
             horizon: Horizon::default(),

@@ -4,6 +4,7 @@ mod accounts;
 mod aside;
 mod backlog;
 mod bodies;
+mod bulk_window;
 mod chain;
 mod claims;
 mod cursors;
@@ -43,6 +44,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::time::Instant;
 
+use self::bulk_window::{BulkWindow, Collected};
 use self::chain::{ChainTable, State};
 use self::claims::Claims;
 use self::live_claim::LiveClaim;
@@ -98,6 +100,8 @@ pub struct Chains {
     turn_records_max: u32,
     takes_all: bool,
     linger: Nanos,
+    /// With it, all chains linger together, and `turn_records_max` and `linger` are its limits.
+    bulk_window: Option<Box<BulkWindow>>,
     interval: Nanos,
     groups: ChainTable,
     /// The number of chains without records, kept only for a hold or an interval.
@@ -166,6 +170,7 @@ impl Chains {
             turn_records_max: options.turn_records_max,
             takes_all: options.takes_all,
             linger: Timeline::span(options.linger),
+            bulk_window: None,
             interval: Timeline::span(options.group_interval),
             groups: ChainTable::new(options.seed),
             empty_chains: 0,
@@ -262,8 +267,9 @@ impl GroupExecutor for Chains {
             self.fence(slot);
         }
         let isolated = progress.isolated().filter(|_| self.isolated_max > 0);
-        let live =
+        let mut live =
             LiveClaim::new(claim, progress, isolated, self.progress_bytes_max, self.ahead_min);
+        live.collected = Collected::new(now);
         let (groups, tenants) = (live.cursors.group_count(), live.cursors.tenant_count());
         self.claims.get_mut(slot).live = Some(live);
         self.claims.divide_budget(true);
@@ -278,18 +284,20 @@ impl GroupExecutor for Chains {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
         self.admissions += 1;
+        self.close_window_if_due(now);
         self.read_ahead.admitted(now);
         self.admit_chunk(slot, chunk, now);
     }
 
-    fn next(&mut self, now: Instant) -> Next {
-        let now = self.time.observe(now);
+    fn next(&mut self, instant: Instant) -> Next {
+        let now = self.time.observe(instant);
         // Also while other claims keep every worker busy.
         self.claims.release_deferred(now);
         if self.expiry.has_any() {
             self.expire_empty(now);
         }
         if self.timers.has_any() {
+            self.close_window_if_due(now);
             self.fire_timers(now);
         }
         if self.aside != 0
@@ -302,6 +310,9 @@ impl GroupExecutor for Chains {
                 0 => self.set_aside_popped(chain, now),
                 records => return self.start(chain, records, now),
             }
+        }
+        if self.bulk_window.is_some() && self.close_window_if_short(now) {
+            return self.next(instant);
         }
         let groups = &self.groups;
         let timer = self.timers.peek(|timer| groups.waits_for(timer));

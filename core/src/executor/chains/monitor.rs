@@ -169,7 +169,7 @@ impl Chains {
         );
         let (for_bytes, mut long, mut held) = (self.lacks_only_bytes(slot), Vec::new(), 0);
         for (chain, len) in live.chains(&self.groups) {
-            if !for_bytes || !self.is_evicted(live, chain) {
+            if !(for_bytes && self.is_evicted(live, chain) || self.awaits_window(chain)) {
                 held += u64::from(len);
                 long.extend((len >= least).then_some((chain, len)));
             }

@@ -80,16 +80,26 @@ impl Chains {
     pub(crate) fn claim_overview(&self, claim: Claim) -> Option<ClaimOverview> {
         let slot = self.claims.find_live(claim)?;
         let live: &LiveClaim = self.claims.live(slot)?;
-        let first = live.window.slots().next().map(|entry| live.entries.get(entry).log_time());
+        let first = live.window.slots().next();
+        // If the first record waits for a bulk's window, so do all others, and none is late.
+        let is_on_time = first.is_some_and(|entry| self.awaits_window_at(live, entry));
+        let first = first.filter(|_| !is_on_time).map(|entry| live.entries.get(entry).log_time());
+        let watermark =
+            if is_on_time { live.window.fetch_position() } else { live.window.watermark() };
         let isolated = self.lagging_chains(slot).into_iter().filter_map(|it| self.head_time_of(it));
         let heads = live.cursors.indexes().map(|index| live.cursors.head(index));
-        let lowest = heads.fold(live.window.watermark(), Ord::min);
+        let lowest = heads.fold(watermark, Ord::min);
         Some(ClaimOverview {
             oldest_offset: (lowest < live.window.fetch_position()).then_some(lowest),
             oldest: isolated.chain(first).min(),
             isolated: live.cursors.group_count(),
             stall: live.stall(self.claims.ranges_max()),
         })
+    }
+
+    fn awaits_window_at(&self, live: &LiveClaim, entry: u32) -> bool {
+        let chain = live.entries.chain_of(entry);
+        chain != NIL && self.awaits_window(chain)
     }
 
     /// The claim's `oldest` record, or if that is of a stopped tenant, the oldest that is not. This passes the records of
@@ -106,6 +116,7 @@ impl Chains {
         };
         let in_window =
             live.window.slots().find(|entry| !is_stopped(live.entries.chain_of(*entry)));
+        let in_window = in_window.filter(|entry| !self.awaits_window_at(live, *entry));
         let heads = live
             .cursors
             .indexes()

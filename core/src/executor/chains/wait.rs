@@ -32,8 +32,14 @@ impl Chains {
     /// Lets a new head linger, counted from `from`, or makes it ready.
     fn linger_or_ready(&mut self, chain: u32, from: Nanos, now: Nanos) -> bool {
         if self.linger != 0 && self.must_linger(chain) {
-            let until = from.saturating_add(self.linger);
+            let until = match &self.bulk_window {
+                Some(window) => window.closes_at().unwrap_or(now),
+                None => from.saturating_add(self.linger),
+            };
             if until > now {
+                if let Some(window) = &mut self.bulk_window {
+                    window.add_lingering(chain);
+                }
                 self.wait_until(chain, State::Lingering, until, now);
                 return false;
             }
@@ -48,18 +54,18 @@ impl Chains {
             live.cursors.cursor(it.cursor_index()) < live.window.fetch_position()
         };
         let has_backlog = it.is_isolated() && self.claims.live(it.slot).is_some_and(is_behind);
-        it.len < self.turn_records_max && !it.skip_linger && !it.is_standalone() && !has_backlog
+        let may_grow = match self.bulk_window {
+            Some(_) => self.is_in_open_window(it),
+            None => it.len < self.turn_records_max && !it.is_standalone(),
+        };
+        may_grow && !it.skip_linger && !has_backlog
     }
 
-    /// Ends the linger once the chain has a full batch.
-    fn end_linger_if_full(&mut self, chain: u32, now: Nanos) {
-        let it = self.groups.get(chain);
-        if it.len >= self.turn_records_max {
-            if !it.is_blocked() {
-                self.cancel_timer(chain);
-            }
-            self.make_ready(chain, now);
+    pub(super) fn end_linger(&mut self, chain: u32, now: Nanos) {
+        if !self.groups.get(chain).is_blocked() {
+            self.cancel_timer(chain);
         }
+        self.make_ready(chain, now);
     }
 
     /// Queues the chain, unless it is blocked or over the progress limit. Returns whether it is
@@ -127,7 +133,7 @@ impl Chains {
     pub(super) fn record_added(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get(chain);
         match it.state {
-            State::Lingering => self.end_linger_if_full(chain, now),
+            State::Lingering if it.len >= self.turn_records_max => self.end_linger(chain, now),
             State::Paced if it.len == 1 => self.cancel_expiry(chain, now),
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::attempt::Running;
@@ -52,6 +52,37 @@ impl State {
         }
         for turn in started.iter_mut().filter(|it| it.records().len() > 1) {
             turn.report_head_reads(Arc::clone(flag));
+        }
+    }
+
+    /// Makes turns wait for the windows of a bulk handler, or says why they cannot.
+    pub(crate) fn set_window(
+        &mut self,
+        records_max: u32,
+        time: Duration,
+    ) -> Result<(), &'static str> {
+        let options = &self.config.options;
+        if options.keeps_newest {
+            return Err(
+                "a window passes on all records of a key; remove `keep_newest`, or use `Bulk::new`",
+            );
+        }
+        if options.batch != (1, Duration::ZERO) {
+            return Err("a window decides itself how many records a turn has; remove `batch`");
+        }
+        let custom =
+            "a window needs the default executor; remove `executor` or `Slots`, or use `Bulk::new`";
+        self.executor.extended_mut().ok_or(custom)?.set_window(records_max, time);
+        Ok(())
+    }
+
+    /// Under `until_end`, the last records do not wait for the time of their window.
+    pub(super) fn end_last_window(&mut self, now: Instant) {
+        if let Some(executor) = self.executor.extended_mut()
+            && executor.has_window()
+            && self.assignment.is_read_to_end()
+        {
+            executor.end_window(now);
         }
     }
 

@@ -165,6 +165,9 @@ impl State {
             || self.executor.extended().map(|it| it.progress_edges(claim)).unwrap_or_default();
         self.claimed.admitted(claim.partition, &chunk, edges);
         self.executor.admit(claim, chunk, now);
+        if self.config.options.until_end {
+            self.end_last_window(now);
+        }
         // A chunk without records still moves the position.
         effects.wake_driver |= self.commits.mark_dirty();
         effects.wake_workers = true;
@@ -185,6 +188,7 @@ impl State {
         effects: &mut Effects,
     ) -> Arc<DrainState> {
         self.return_deferred(now, effects);
+        effects.drain_began |= !partitions.is_empty();
         let drain = DrainState::new(partitions.to_vec());
         self.drains.push(Arc::clone(&drain));
         for &partition in partitions {

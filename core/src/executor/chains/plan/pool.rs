@@ -47,6 +47,10 @@ impl Pool {
         }
     }
 
+    pub(crate) fn set_turn_records_max(&mut self, records: u32) {
+        self.turn_records_max = records.into();
+    }
+
     pub(crate) const fn budget(&self) -> Budget {
         self.budget
     }

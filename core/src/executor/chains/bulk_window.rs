@@ -1,0 +1,154 @@
+//! Collects the records of all scopes for a count or a time, and then starts their turns together.
+//!
+//! The first record that is admitted opens the window, and chains linger until it closes. Closing fixes the *end* of
+//! each claim: a turn takes the chain's records below it, and later records wait for the next window. So the turns of a
+//! window have exactly the records that it has counted.
+
+use std::time::{Duration, Instant};
+
+use super::Chains;
+use super::chain::{Chain, State};
+use super::live_claim::LiveClaim;
+use super::progress_limit::ahead_min;
+use super::read_ahead::ReadAhead;
+use super::timers::{Nanos, Timeline};
+use crate::types::{Budget, Offset};
+
+/// Records that arrive this soon after their claim have probably waited for a window of the last owner.
+const BACKLOG_WITHIN: Nanos = 10_000_000_000;
+/// The time to read them. If they waited for a whole window, frequent handoffs would write nothing.
+const BACKLOG_WAIT: Nanos = 1_000_000_000;
+/// A finished range usually takes two bytes of the progress.
+const RANGE_BYTES: usize = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct BulkWindow {
+    /// `None` while it has no record.
+    closes_at: Option<Nanos>,
+    records: u32,
+    /// The chains that have begun to linger for it. Some may have stopped since.
+    lingering: Vec<u32>,
+}
+
+/// A claim's part of the window.
+#[derive(Debug, Default)]
+pub(super) struct Collected {
+    /// The records below it belong to windows that have closed.
+    end: Offset,
+    held: Budget,
+    /// When the claim began, until its first record.
+    claimed_at: Option<Nanos>,
+}
+
+impl BulkWindow {
+    pub(super) const fn closes_at(&self) -> Option<Nanos> {
+        self.closes_at
+    }
+
+    pub(super) fn add_lingering(&mut self, chain: u32) {
+        self.lingering.push(chain);
+    }
+}
+
+impl Collected {
+    pub(super) fn new(now: Nanos) -> Self {
+        Self { claimed_at: Some(now), ..Self::default() }
+    }
+
+    /// The offset at which a turn that begins at `head` ends. One that begins in the open window is a retry or has a
+    /// backlog, and takes what is there.
+    pub(super) fn end_for(&self, head: Offset) -> Option<Offset> {
+        (head < self.end).then_some(self.end)
+    }
+}
+
+impl Chains {
+    /// Makes turns wait for windows. Call it before the first claim.
+    pub(crate) fn set_window(&mut self, records_max: u32, time: Duration) {
+        (self.turn_records_max, self.linger) = (records_max, Timeline::span(time).max(1));
+        self.ahead_min = ahead_min(self.progress_bytes_max, records_max);
+        self.claims.pool_mut().set_turn_records_max(records_max);
+        // The records of a window mostly finish together, so its turns are not set aside for the ranges that they could
+        // add. Instead, reading stops when the progress is nearly full.
+        self.claims.limit_ranges(self.progress_bytes_max / RANGE_BYTES);
+        self.read_ahead = ReadAhead::new(false);
+        self.bulk_window = Some(Box::default());
+    }
+
+    pub(crate) const fn has_window(&self) -> bool {
+        self.bulk_window.is_some()
+    }
+
+    /// Starts the turns of the open window, because no more records will come.
+    pub(crate) fn end_window(&mut self, now: Instant) {
+        let now = self.time.observe(now);
+        self.close_window(now);
+    }
+
+    /// Counts a record that is about to join its chain. Returns true if the window must close after that.
+    pub(super) fn collect(&mut self, slot: u32, bytes: u64, now: Nanos) -> bool {
+        let (Some(window), Some(live)) = (&mut self.bulk_window, self.claims.live_mut(slot)) else {
+            return false;
+        };
+        let collected = &mut live.collected;
+        let is_backlog = collected.claimed_at.take().is_some_and(|at| now < at + BACKLOG_WITHIN);
+        let wait = if is_backlog { self.linger.min(BACKLOG_WAIT) } else { self.linger };
+        let latest = now.saturating_add(wait);
+        window.closes_at = Some(window.closes_at.map_or(latest, |at| at.min(latest)));
+        collected.held = collected.held.plus(Budget::new(1, bytes));
+        window.records += 1;
+        window.records >= self.turn_records_max
+    }
+
+    /// Whether the head of a chain belongs to the open window.
+    pub(super) fn is_in_open_window(&self, chain: &Chain) -> bool {
+        self.claims.live(chain.slot).is_some_and(|live| {
+            live.window.offset(live.entries.first(chain.tail)) >= live.collected.end
+        })
+    }
+
+    /// Whether the chain waits for the window, and so is neither slow nor stuck.
+    pub(super) fn awaits_window(&self, chain: u32) -> bool {
+        self.bulk_window.is_some() && self.groups.get(chain).state == State::Lingering
+    }
+
+    /// Closes the window if its time has passed.
+    pub(super) fn close_window_if_due(&mut self, now: Nanos) {
+        if self.bulk_window.as_ref().and_then(|it| it.closes_at).is_some_and(|at| at <= now) {
+            self.close_window(now);
+        }
+    }
+
+    /// Closes the window if a claim has collected as much as it has room left, and no turn will make more. Otherwise
+    /// the claim would stop reading, or isolate groups. Returns whether it has closed.
+    pub(super) fn close_window_if_short(&mut self, now: Nanos) -> bool {
+        let is_short = |live: &LiveClaim| {
+            let room = live.ceiling(self.claims.pool()).minus(live.main_held());
+            live.collected.held.records > 0
+                && live.open == live.deferred
+                && room.minus(live.collected.held).is_spent()
+        };
+        let closes = self.bulk_window.as_ref().is_some_and(|it| it.closes_at.is_some())
+            && (0..self.claims.len()).filter_map(|slot| self.claims.live(slot)).any(is_short);
+        if closes {
+            self.close_window(now);
+        }
+        closes
+    }
+
+    pub(super) fn close_window(&mut self, now: Nanos) {
+        let Some(window) = &mut self.bulk_window else { return };
+        let lingering = std::mem::take(&mut **window).lingering;
+        for slot in 0..self.claims.len() {
+            if let Some(live) = self.claims.live_mut(slot) {
+                (live.collected.end, live.collected.held) =
+                    (live.window.fetch_position(), Budget::ZERO);
+            }
+        }
+        for chain in lingering {
+            if self.groups.get(chain).state == State::Lingering {
+                self.end_linger(chain, now);
+            }
+        }
+    }
+}
