@@ -172,7 +172,9 @@ impl fmt::Display for HealthProblem {
             }
             Self::Stopped { error: None } => "stopped",
             Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",
-            Self::Joining => "waiting for the first assignment",
+            Self::Joining => {
+"waiting for the first assignment; on Kafka, a rebalance may be waiting for another member's turns"
+}
             Self::Claiming => "waiting to claim its partitions",
             Self::SessionLost => {
                 "no contact with the coordinator; on Kafka, the cause may be a rebalance that waits for another \
