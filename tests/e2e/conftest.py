@@ -46,7 +46,7 @@ def cli(request: pytest.FixtureRequest) -> Path:
 @pytest.fixture(scope="session")
 def built(pytestconfig: pytest.Config) -> Path:
     """The folder with the CLI and examples/. The selection is that of `cargo test-all`, so core is compiled once."""
-    selection = ["--workspace", "--features=full,kafka-ssl,procession-chaos/kafka", "--examples"]
+    selection = ["--workspace", "--features=full,kafka-ssl,procession-chaos/kafka", "--bins", "--examples"]
     return pytestconfig.option.built or build(*selection, profile="ci")
 
 

@@ -6,6 +6,7 @@ and in `examples/` its SQL programs from tests/compat/generate.
 
 import json
 import shutil
+import signal
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from harness.deploys import TOKEN, Group
 from harness.processes import Process, wait_until
 from harness.run import BACKENDS, Run
 from harness.tools import ROOT, TARGET, build
@@ -100,6 +102,43 @@ def test_a_command_writes_to_the_logs_of_a_release(shared: "Shared", old: Path, 
     """Each command has new data, because the first write upgrades it."""
     values = shared.fill(old)
     shared.cli(built, *(values.get(word, word) for word in command.split()))
+
+
+@pytest.mark.parametrize("kind", ["postgres", "cooperative", "consumer"])
+def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrade(
+    run: Run, release: str, old: Path, kind: str
+) -> None:
+    """Four rolling deploys beside slow turns. The downgrade begins as soon as no status has a `handed_over` key."""
+    if release != "7b192494":
+        pytest.skip("only the last release without the setting is deployed")
+    group = Group(run, kind, old / "procession")
+    group.send_quick_records()
+    members = [group.start(name, "http", None, old / "procession") for name in "abc"]
+
+    def deploy(hand_over_ms: int | None, cli: Path | None, last_slow_s: int = 5) -> None:
+        for index, (member, slow_s) in enumerate(zip(members, [5, 5, last_slow_s], strict=True)):
+            members[index] = group.start(member.name, "http", hand_over_ms, cli).wait_for_work()
+            group.start_slow_turns(slow_s)
+            member.process.send_signal(signal.SIGTERM)
+
+    def has_handed_over() -> bool:
+        run.environment["PROCESSION_ADMIN_TOKEN"] = TOKEN
+        statuses = (run.cli("admin", "--url", it.admin, "status", "--json").text() for it in members)
+        return any('"handed_over":[{' in status for status in statuses)
+
+    for member in members:
+        member.wait_for_work()
+    deploy(None, None)
+    for member in group.members[: -len(members)]:
+        member.process.ended()
+    deploy(2000, None)
+    deploy(None, None, last_slow_s=20)
+    wait_until(has_handed_over, "a handover in a status", poll_s=0.5)
+    wait_until(lambda: not has_handed_over(), "the end of all handovers", poll_s=0.5)
+    deploy(None, old / "procession")
+    outcome = group.finish()
+    print(outcome)
+    assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
 
 
 def test_a_release_uses_migrated_sqlite_tables(run: Run, release: str, old: Path) -> None:
