@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::executor::block_on;
 use procession_core::{
-    Batch, Budget, Error, GroupKey, LETTER_HEADER, Log, LogInfo, Offset, Partition, Position,
-    Record, Router, Stored, Want,
+    Batch, Budget, Error, GroupKey, LETTER_HEADER, LogInfo, Offset, Partition, Position, Record,
+    Router, Stored, Want,
 };
 
 use super::topic_state::TopicState;
