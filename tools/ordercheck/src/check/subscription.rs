@@ -79,10 +79,10 @@ pub(super) struct SubPart {
     pub(super) last_handoff: Option<u64>,
     /// Who gave an epoch up, with no turn running, before a newer one.
     pub(super) drained: HashSet<(u32, i64)>,
-    /// Who gave an epoch up, and kept running its turns, before a newer one.
-    pub(super) handed_over: HashSet<(u32, i64)>,
-    /// The epochs whose handover has expired.
-    pub(super) expired: HashSet<i64>,
+    /// Who gave an epoch up, and kept running its turns, before a newer one, and the line.
+    pub(super) handed_over: BTreeMap<(u32, i64), u64>,
+    /// The last line at which each epoch's handover expired.
+    pub(super) expired: BTreeMap<i64, u64>,
     pub(super) last_ok: Option<Progress>,
     pub(super) reset_since_ok: bool,
     /// The end of what any commit covered.
@@ -108,8 +108,8 @@ impl Default for SubPart {
             top: None,
             last_handoff: None,
             drained: HashSet::new(),
-            handed_over: HashSet::new(),
-            expired: HashSet::new(),
+            handed_over: BTreeMap::new(),
+            expired: BTreeMap::new(),
             last_ok: None,
             reset_since_ok: false,
             covered_to: None,
@@ -128,10 +128,13 @@ impl SubPart {
         if self.top.is_none_or(|(top, _)| top <= epoch) {
             return false;
         }
-        if self.handed_over.contains(&(member, epoch)) {
-            return self.expired.contains(&epoch);
-        }
-        !self.drained.contains(&(member, epoch))
+        !self.has_lease(member, epoch).unwrap_or_else(|| self.drained.contains(&(member, epoch)))
+    }
+
+    /// `None` if the member has handed nothing over. An expiry before the handover was that of an earlier attempt.
+    fn has_lease(&self, member: u32, epoch: i64) -> Option<bool> {
+        let since = self.handed_over.get(&(member, epoch))?;
+        Some(self.expired.get(&epoch).is_none_or(|expired| expired < since))
     }
 }
 
@@ -185,9 +188,8 @@ impl Sub {
 
     /// Whether the member runs a turn of the group that it has handed over, and whose lease lasts.
     pub(super) fn runs_on(&self, lane: Lane, partition: i64, member: u32, epoch: i64) -> bool {
-        let has_lease = self.parts.get(&partition).is_some_and(|part| {
-            part.handed_over.contains(&(member, epoch)) && !part.expired.contains(&epoch)
-        });
+        let has_lease =
+            self.parts.get(&partition).and_then(|it| it.has_lease(member, epoch)) == Some(true);
         let mut open = self.open.get(&lane).into_iter().flatten();
         has_lease
             && open.any(|it| (it.partition, it.member, it.epoch) == (partition, member, epoch))

@@ -44,11 +44,11 @@ impl Checker {
         let is_in_time = part.top.is_none_or(|(top, _)| top <= owner.epoch);
         match handover {
             Some(Handover::Expired) => {
-                part.expired.insert(owner.epoch);
+                part.expired.insert(owner.epoch, self.line);
                 self.counts.zombies += self.subs[sub].take_zombies(partition);
             }
             Some(Handover::Running) if is_in_time => {
-                part.handed_over.insert((member, owner.epoch));
+                part.handed_over.insert((member, owner.epoch), self.line);
             }
             None if drained && is_in_time => {
                 part.drained.insert((member, owner.epoch));

@@ -193,12 +193,20 @@ impl Reference {
         })
     }
 
-    /// Whether the claim has a `drop` with this `handover` before a line. Without one, it must be `drained`.
-    fn dropped(&self, place: &Place, by: &Owner, handover: Option<Handover>, at: usize) -> bool {
-        self.upto(at).any(|(line, event)| {
-            let Event::Drop { sub, partition, owner, drained } = event else { return false };
+    /// The last `drop` of the claim with this `handover` before a line. Without one, it must be `drained`.
+    fn dropped(
+        &self,
+        place: &Place,
+        by: &Owner,
+        handover: Option<Handover>,
+        at: usize,
+    ) -> Option<usize> {
+        (0..at).rfind(|line| {
+            let Event::Drop { sub, partition, owner, drained } = &self.events[*line] else {
+                return false;
+            };
             (sub, *partition, owner.epoch) == (&place.sub, place.partition, by.epoch)
-                && self.handovers[line] == handover
+                && self.handovers[*line] == handover
                 && (owner.member == by.member || handover == Some(Handover::Expired))
                 && (*drained || handover.is_some())
         })
@@ -206,10 +214,9 @@ impl Reference {
 
     fn zombie(&self, place: &Place, by: &Owner, at: usize) -> bool {
         self.superseded(place, by, at).is_some_and(|newer| {
-            if self.dropped(place, by, Some(Handover::Running), newer) {
-                self.dropped(place, by, Some(Handover::Expired), at)
-            } else {
-                !self.dropped(place, by, None, newer)
+            match self.dropped(place, by, Some(Handover::Running), newer) {
+                Some(since) => self.dropped(place, by, Some(Handover::Expired), at) > Some(since),
+                None => self.dropped(place, by, None, newer).is_none(),
             }
         })
     }
@@ -219,7 +226,8 @@ impl Reference {
         let is_open = self.open(at).iter().any(|(other, _, owner)| {
             *owner == by && other.partition == place.partition && self.same_group(place, other)
         });
-        let is_handed_over = |newer| self.dropped(place, by, Some(Handover::Running), newer);
+        let is_handed_over =
+            |newer| self.dropped(place, by, Some(Handover::Running), newer).is_some();
         is_open
             && self.superseded(place, by, at).is_some_and(is_handed_over)
             && !self.zombie(place, by, at)

@@ -63,6 +63,7 @@ fn a_turn_is_a_zombie_once_its_lease_has_expired() {
     assert_eq!(judge(&format!("{MOVED}{EXPIRED}{again}")), (vec![], 1));
     let other = EXPIRED.replace("ep=1", "ep=2");
     assert_eq!(judge(&format!("{MOVED}{other}{again}")), (vec![1], 0));
+    assert_eq!(judge(&format!("{EXPIRED}{MOVED}{again}")), (vec![1], 0));
     let drained = MOVED.replace(" handover=running", "");
     assert_eq!(judge(&format!("{drained}{EXPIRED}{again}")), (vec![1], 0));
 }
