@@ -308,6 +308,12 @@ impl State {
         }
     }
 
+    /// Whether an earlier owner of its partition still runs a turn of the group.
+    pub(super) fn runs_elsewhere(&self, scope: &Scope, now: Instant) -> bool {
+        let mut running = self.incoming.elsewhere(self.place(scope.partition), now);
+        running.any(|it| it.group.key() == scope.key.as_ref())
+    }
+
     /// Returns the held turns to their executor. Those that still may not start are held again.
     pub(super) fn return_held_turns(&mut self, now: Instant, effects: &mut Effects) {
         for turn in std::mem::take(&mut self.held_turns) {

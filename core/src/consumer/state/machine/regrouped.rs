@@ -42,6 +42,11 @@ impl State {
         }
         let groups = self.dead_letters.groups_to_check(turn);
         self.update_holds(&groups);
+        // `pass_handovers` holds the turn for its own group.
+        if groups.iter().any(|it| *it != turn.scope() && self.runs_elsewhere(it, now)) {
+            self.dead_letters.postpone(turn.id(), later(now, OWNER_RETRY), now);
+            return true;
+        }
         let is_busy =
             |scope: &&Scope| self.dead_letters.is_group_busy(turn.id(), scope, &*self.executor);
         let Some(busy) = groups.iter().find(is_busy) else { return false };
@@ -63,7 +68,11 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) {
-        if now < later(since, OWNER_WAIT) || self.assignment.is_pending(foreign) {
+        // A failure is reported as a turn, so it also waits for one that was handed over.
+        if now < later(since, OWNER_WAIT)
+            || self.assignment.is_pending(foreign)
+            || self.runs_elsewhere(&turn.scope(), now)
+        {
             return self.dead_letters.postpone(turn.id(), later(now, OWNER_RETRY), now);
         }
         let why = format!(
