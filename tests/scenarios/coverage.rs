@@ -82,7 +82,9 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("tenant redrive", outcome.fired.contains("tenant redrive")),
     ];
     let stored = stored.into_iter().filter(|_| scenario.has(Feature::StoredControls));
+    let handovers = crate::handovers::features().filter(|_| scenario.has(Feature::Handovers));
+    let handovers = handovers.map(|name| (name, outcome.fired.contains(name)));
     // It is too rare to be required of a sample.
     let passed = outcome.fired.contains(PASSED_BY_SEEK).then_some((PASSED_BY_SEEK, true));
-    noted.chain(seen).chain(outputs).chain(stored).chain(passed).collect()
+    noted.chain(seen).chain(outputs).chain(stored).chain(handovers).chain(passed).collect()
 }

@@ -13,7 +13,6 @@ use procession::{Error, Failure, HealthProblem, Log, Position, SeekTo};
 use procession_sim::Machine;
 use procession_tokio::Tokio;
 
-use crate::controls;
 use crate::coverage::PASSED_BY_SEEK;
 use crate::history::{Event, Fault, Listed, Member, Reply};
 use crate::logs::Logs;
@@ -22,25 +21,32 @@ use crate::operator::Operator;
 use crate::oracle::Model;
 use crate::scenario::{Command, Feature, Handling, Id, Key, Scenario, Step};
 use crate::world::World;
+use crate::{controls, handovers};
 
 /// A step or a wait that takes this long is a stall. It exceeds every timeout of the library.
 const PATIENCE_MS: u64 = 120_000;
+/// With handovers, it must also exceed several slow turns and a lease.
+const HANDOVER_PATIENCE_MS: u64 = 400_000;
 const MEMBERS_MAX: usize = 3;
 
 pub(crate) struct Outcome {
     pub(crate) events: Vec<Event>,
     pub(crate) fired: BTreeSet<&'static str>,
     pub(crate) fault: Option<Fault>,
+    /// The history for `ordercheck`, if the members have observers.
+    pub(crate) observed: String,
 }
 
 pub(crate) fn run(scenario: &Scenario) -> Outcome {
     let (world, result) =
         if scenario.is_simulated() { simulate(scenario) } else { on_threads(scenario) };
-    let mut state = world.state();
-    let (events, fired) = (state.events.clone(), std::mem::take(&mut state.fired));
+    let events = world.state().events.clone();
+    let observed = world.state().watch.recorder.lines();
     // The first broken rule is usually the cause of a stall.
     let fault = Model::replay(scenario, &events).err().or_else(|| result.err());
-    Outcome { events, fired, fault }
+    let fault = fault.or_else(|| handovers::judge(&world, &events, &observed).err());
+    let fired = std::mem::take(&mut world.state().fired);
+    Outcome { events, fired, fault, observed }
 }
 
 fn simulate(scenario: &Scenario) -> (Arc<World>, Result<(), Fault>) {
@@ -81,6 +87,8 @@ struct Driver {
     /// The handles that hold the locks of shared logs, until a takeover.
     primary: Option<Logs>,
     members: VecDeque<Running>,
+    /// They shut down, and no step waits for that.
+    leaving: Vec<Running>,
     started: Member,
     sends: Vec<RemoteHandle<()>>,
     command: Option<RemoteHandle<()>>,
@@ -89,7 +97,8 @@ struct Driver {
 impl Driver {
     fn new(world: &Arc<World>, logs: Logs, folder: PathBuf, primary: Option<Logs>) -> Self {
         let (world, members, sends) = (Arc::clone(world), VecDeque::new(), Vec::new());
-        Self { world, logs, folder, primary, members, started: 0, sends, command: None }
+        let leaving = Vec::new();
+        Self { world, logs, folder, primary, members, leaving, started: 0, sends, command: None }
     }
 
     async fn play(mut self) -> Result<(), Fault> {
@@ -104,6 +113,7 @@ impl Driver {
         patiently(&world, "the last calls", self.heal()).await?;
         self.wait_until(|model, letters| model.is_settled(letters), false).await?;
         self.wait_until(|model, letters| model.is_drained(letters), true).await?;
+        self.wait_for_removals().await?;
         world.state().is_ending = true;
         // Another run must find nothing to do.
         let (wait, trim) = (Step::WaitMs(200), Step::Run(Command::Trim));
@@ -136,7 +146,19 @@ impl Driver {
             }
             Step::Start => self.start().await?,
             Step::Stop => self.stop(1).await,
-            Step::StopAll => self.stop(MEMBERS_MAX).await,
+            Step::StopAll => {
+                self.stop(MEMBERS_MAX).await;
+                future::join_all(self.leaving.drain(..).map(|running| running.ended)).await;
+            }
+            Step::Leave(nth) => {
+                let leaving = self.members.remove(nth % self.members.len().max(1));
+                self.leaving.extend(leaving.inspect(|it| it.handle.request_shutdown()));
+            }
+            Step::KillAt(point, victim) => self.world.state().watch.kills.push((point, victim)),
+            Step::TroubleMs(trouble, ms) => {
+                let until = self.world.runtime.now() + Duration::from_millis(ms);
+                self.world.state().controls.trouble = Some((trouble, until));
+            }
             Step::Crash => {
                 if let Some(Running { member, .. }) = self.members.front() {
                     self.world.record_of(*member, Event::Crashed(*member));
@@ -174,7 +196,7 @@ impl Driver {
 
     async fn start(&mut self) -> Result<(), Fault> {
         self.join_command().await;
-        if self.members.is_empty() {
+        if self.members.is_empty() && self.leaving.is_empty() {
             self.logs.pad_progress(&self.world.scenario).await?;
         }
         if self.members.len() < MEMBERS_MAX {
@@ -197,7 +219,9 @@ impl Driver {
     }
 
     fn forget_stopped(&mut self) {
-        self.members.retain_mut(|running| (&mut running.ended).now_or_never().is_none());
+        let runs = |running: &mut Running| (&mut running.ended).now_or_never().is_none();
+        self.members.retain_mut(runs);
+        self.leaving.retain_mut(runs);
     }
 
     fn pause(&self, key: Option<Key>) {
@@ -262,6 +286,7 @@ impl Driver {
         self.join_command().await;
         future::join_all(std::mem::take(&mut self.sends)).await;
         self.world.state().handling.clear();
+        self.world.state().watch.kills.clear();
         for step in &self.world.scenario.steps {
             if let Step::Pause(key) = step {
                 self.resume(*key);
@@ -289,7 +314,7 @@ impl Driver {
                 return Ok(());
             }
             match goal(&model, &letters) {
-                Err(_) if waited_ms < PATIENCE_MS => {}
+                Err(_) if waited_ms < patience_ms(&world) => {}
                 result => return result,
             }
             for key in model.failed_keys() {
@@ -318,6 +343,25 @@ impl Driver {
             world.sleep_ms(ms).await;
             waited_ms += ms;
         }
+    }
+
+    /// Keeps a member running until the controls have no entry of a handover.
+    async fn wait_for_removals(&mut self) -> Result<(), Fault> {
+        for second in 0.. {
+            let Some(entries) = self.world.state().controls.leftovers() else { break };
+            if Model::replay(&self.world.scenario, &self.world.state().events)?.is_refused() {
+                break;
+            }
+            if second > HANDOVER_PATIENCE_MS / 1_000 {
+                return Err(Fault::new("entry stays", entries));
+            }
+            self.forget_stopped();
+            if self.members.is_empty() {
+                self.start().await?;
+            }
+            self.world.sleep_ms(1_000).await;
+        }
+        Ok(())
     }
 
     /// Applies a remedy that the `refusal` names. If a crash precedes the commit that records a letter, and a seek then
@@ -349,12 +393,16 @@ impl Driver {
     }
 }
 
+fn patience_ms(world: &World) -> u64 {
+    if world.scenario.has(Feature::Handovers) { HANDOVER_PATIENCE_MS } else { PATIENCE_MS }
+}
+
 async fn patiently<T>(
     world: &World,
     what: impl std::fmt::Debug + Send,
     work: impl Future<Output = Result<T, Fault>> + Send,
 ) -> Result<T, Fault> {
-    match future::select(Box::pin(work), pin!(world.sleep_ms(PATIENCE_MS))).await {
+    match future::select(Box::pin(work), pin!(world.sleep_ms(patience_ms(world)))).await {
         Either::Left((result, _)) => result,
         Either::Right(_) => Err(Fault::new("call hangs", format!("{what:?}"))),
     }

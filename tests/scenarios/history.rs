@@ -36,6 +36,14 @@ pub(crate) enum Event {
     Reclaimed,
     /// A transaction has failed. If it was that of a handoff, the next owner repeats its records.
     Aborted,
+    /// A member has found the lease of a handover expired, so a result may be lost.
+    Expired,
+    /// A member's call to the stored controls has failed, or is delayed.
+    #[expect(dead_code, reason = "it is printed with the history")]
+    Troubled(Member, &'static str),
+    /// A member's write of a handover's entry is stored.
+    #[expect(dead_code, reason = "it is printed with the history")]
+    Entry(Member, String, Option<String>),
     Started(Member),
     Crashed(Member),
     Stopped(Member, Result<(), (ErrorKind, String)>),

@@ -8,6 +8,7 @@
 mod controls;
 mod coverage;
 mod driver;
+mod handovers;
 mod history;
 mod logs;
 mod member;
@@ -72,6 +73,21 @@ fn every_receipt_and_command_is_honoured_in_bulks() {
 }
 
 #[test]
+fn every_receipt_and_command_is_honoured_in_windows() {
+    let seeds = seeds(0..40);
+    let is_sample = seeds.end - seeds.start >= 40;
+    let coverage = check(seeds, |seed| {
+        let scenario = Scenario::draw(seed, false).with_options().with_windows();
+        match seed % 4 {
+            0 => scenario.with_live_commands(),
+            1 => scenario.with_delay(),
+            _ => scenario,
+        }
+    });
+    assert!(coverage["failed bulk"] > 0 || !is_sample, "{coverage:?}");
+}
+
+#[test]
 fn stored_controls_and_tenant_commands_are_obeyed_through_kills_and_rebalances() {
     let seeds = seeds(0..40);
     let is_sample = seeds.end - seeds.start >= 40;
@@ -115,6 +131,7 @@ fn every_receipt_and_command_is_honoured_on_postgres() {
 fn varied(scenario: Scenario) -> Scenario {
     match scenario.seed % 4 {
         1 => scenario.with_stored_controls(),
+        2 if scenario.seed % 8 == 6 => scenario.with_windows(),
         2 => scenario.with_bulks(),
         3 => scenario.with_delay(),
         _ => scenario,
@@ -208,10 +225,13 @@ fn for_each_seed(seeds: Range<u64>, run: impl Fn(u64) + Sync) {
 
 fn report(scenario: Scenario, outcome: Outcome, with_history: bool) {
     let seed = scenario.seed;
-    let (scenario, Outcome { events, fault, .. }) = shrink::shrink(scenario, outcome);
+    let (scenario, Outcome { events, fault, observed, .. }) = shrink::shrink(scenario, outcome);
     println!("seed {seed} shrinks to {scenario}\n  {fault:?}");
     println!("for regressions.jsonl: {}", stored::line("", &scenario));
     for (index, event) in events.iter().enumerate().filter(|_| with_history) {
         println!("{index:5} {event:?}");
+    }
+    if with_history {
+        print!("{observed}");
     }
 }

@@ -17,11 +17,11 @@ use procession_slots::{Slots, SlotsOptions};
 
 use crate::history::{Event, Member, Version};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
-use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, tenant_of};
+use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, Step, tenant_of};
 use crate::sink::Sink;
 use crate::support::SimulatedProcess;
 use crate::world::{KEY_HEADER, World, decode};
-use crate::{outputs, transactions};
+use crate::{handovers, outputs, transactions};
 
 /// Longer than any run, so that no turn is cancelled because the machine is slow.
 const LONG: Duration = Duration::from_secs(600);
@@ -51,15 +51,16 @@ pub(crate) fn start(
     };
     let (handle, owned) = (consumer.handle(), Arc::clone(world));
     let output = logs.outputs.clone().map(Output::new);
-    let (task, ended) = async move {
+    let (task, abort) = future::abortable(async move {
         let run = Box::pin(run(Arc::clone(&owned), consumer, member, output, folder));
         let result = match AssertUnwindSafe(run).catch_unwind().await {
             Ok(result) => result.map_err(describe),
             Err(panic) => Err((ErrorKind::Unknown, Failure::panic(&*panic).to_string())),
         };
         owned.record_of(member, Event::Stopped(member, result));
-    }
-    .remote_handle();
+    });
+    world.state().tasks.insert(member, abort);
+    let (task, ended) = task.map(drop).remote_handle();
     world.runtime.spawn(Box::pin(task));
     Some(Running { member, handle, ended })
 }
@@ -114,6 +115,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
                 Some(source) => transactions::add(builder.exactly_once(), world, source),
                 None => builder.exactly_once(),
             },
+            Feature::Handovers => handovers::configure(builder, world, member),
             Feature::KeepNewest => builder.keep_newest(),
             Feature::Delay => builder.delay_by(DELAY),
             Feature::Slots => {
@@ -136,6 +138,10 @@ impl Fence for ClaimGate {
             self.0.sleep_ms(20).await;
         }
         Ok(epoch)
+    }
+
+    fn rejects(&self) -> bool {
+        false
     }
 }
 
@@ -165,13 +171,22 @@ async fn run(
     folder: PathBuf,
 ) -> Result<(), Error> {
     if world.scenario.has(Feature::Bulk) {
+        let bulk = match world.scenario.has(Feature::Windows) {
+            true => Bulk::window(6, Duration::from_millis(100))
+                .bytes_max(4 + member, |turn| turn.records().len()),
+            false => Bulk::new(5),
+        };
         let sink = Arc::new(Sink::new(&world));
         let handler =
             move |turns| handle_bulk(Arc::clone(&world), Arc::clone(&sink), member, turns);
-        return Bulk::new(5).run(consumer, handler).await.map(drop);
+        return bulk.run(consumer, handler).await.map(drop);
     }
     let (leases, stream) =
         (world.scenario.has(Feature::Leases), world.scenario.has(Feature::Stream));
+    // A slow turn that ignores its cancellation outlasts a live seek, or a lease that cannot be renewed.
+    let scenario = &world.scenario;
+    let must_cancel = scenario.has(Feature::Handovers) && scenario.has(Feature::Live)
+        || scenario.steps.iter().any(|it| matches!(it, Step::TroubleMs(..)));
     let handler = move |turn: &Turn| handle(Arc::clone(&world), member, turn, output.as_ref());
     if leases {
         let server = LeaseServer::bind(&folder, consumer.stream())?.lease_duration(LONG).run();
@@ -183,7 +198,7 @@ async fn run(
     } else if stream {
         let deliveries = consumer.stream().try_for_each_concurrent(None, |delivery| {
             // Both ways to handle a delivery.
-            if member.is_multiple_of(2) {
+            if member.is_multiple_of(2) && !must_cancel {
                 handler(delivery.turn()).map(|result| delivery.finish(result)).left_future()
             } else {
                 delivery.run(|turn| handler(&turn)).map(Ok).right_future()

@@ -28,6 +28,13 @@ impl Operator {
         self.world.record(Event::Called(command));
         let reply = Box::pin(self.execute(command)).await;
         let reply = reply.unwrap_or_else(|error| Reply::Refused(format!("{error:?}")));
+        let effect = match &reply {
+            _ if !self.world.state().watch.is_running() => None,
+            Reply::Resized => Some("resize in a handover"),
+            Reply::Moved { to, .. } if !to.is_empty() => Some("seek in a handover"),
+            _ => None,
+        };
+        self.world.state().fired.extend(effect);
         self.world.record(Event::Returned(reply));
         self.world.state().holds_claims = false;
     }
@@ -115,7 +122,8 @@ impl Operator {
                         let skip = it.skip(partition, offset);
                         async move { skip.execute().await }
                     };
-                    let Some(reports) = self.ask_members(skip).await else {
+                    let Some(reports) = self.ask_members(skip, "skip refused in a handover").await
+                    else {
                         return Ok(Reply::Unknown);
                     };
                     let mut skipped = reports.into_iter().filter_map(|report| report.skipped);
@@ -169,14 +177,20 @@ impl Operator {
     }
 
     /// Runs a live command on all members at once. `None` if the outcome in a partition is unknown.
+    /// `refusal` is counted if a turn that was handed over prevents the command.
     async fn ask_members<F: Future<Output = Result<SeekReport, Error>> + Send>(
         &self,
         command: impl Fn(&Handle) -> F + Send,
+        refusal: &'static str,
     ) -> Option<Vec<SeekReport>> {
         self.world.state().holds_claims = true;
         let asked = join_all(self.handles.iter().map(command).collect::<Vec<_>>());
         // After an error, nothing has changed.
-        let reports: Vec<_> = asked.await.into_iter().flatten().collect();
+        let results = asked.await;
+        if results.iter().any(|it| format!("{it:?}").contains("when that turn has ended")) {
+            self.world.fire(refusal);
+        }
+        let reports: Vec<_> = results.into_iter().flatten().collect();
         let mut rows = reports.iter().flat_map(|report| &report.partitions);
         rows.all(|row| row.not_moved != Some(NotMoved::Unknown)).then_some(reports)
     }
@@ -187,7 +201,9 @@ impl Operator {
                 let seek = it.seek(to);
                 async move { seek.execute().await }
             };
-            let Some(reports) = self.ask_members(seek).await else { return Ok(Reply::Unknown) };
+            let Some(reports) = self.ask_members(seek, "seek refused in a handover").await else {
+                return Ok(Reply::Unknown);
+            };
             let rows = reports.into_iter().flat_map(|report| report.partitions);
             let moved = rows.filter(|row| row.not_moved.is_none());
             let moved = moved.filter_map(|row| Some((row.partition, row.to?..row.end?)));

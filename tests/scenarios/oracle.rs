@@ -31,6 +31,8 @@ pub(crate) struct Model<'a> {
     resized: bool,
     /// A seek has asked for a record that precedes a parked one whose source is gone.
     replay_is_blocked: bool,
+    /// A call to the controls has failed, so even a member that stops cleanly may have lost the result of a handover.
+    is_troubled: bool,
     refused: bool,
 }
 
@@ -38,6 +40,8 @@ pub(crate) struct Model<'a> {
 struct Record {
     key: Key,
     need: Need,
+    /// It has begun a turn since the last seek. A turn that was handed over can outlast a seek.
+    has_begun: bool,
     /// The handler has succeeded since the last seek.
     succeeded: bool,
     /// It failed permanently, and no operator has asked for it since.
@@ -101,6 +105,7 @@ impl<'a> Model<'a> {
             discarded: BTreeSet::new(),
             resized: false,
             replay_is_blocked: false,
+            is_troubled: false,
             refused: false,
         };
         let mut in_flight = None;
@@ -213,7 +218,10 @@ impl<'a> Model<'a> {
                 self.change_all(Need::Done, Need::May);
                 self.records.values_mut().for_each(Record::end_claim);
             }
-            Event::Reclaimed | Event::Aborted => self.change_all(Need::Done, Need::May),
+            Event::Reclaimed | Event::Aborted | Event::Expired => {
+                self.change_all(Need::Done, Need::May);
+            }
+            Event::Troubled(..) => self.is_troubled = true,
             Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
             Event::Paused(member, key) => _ = self.pauses.entry((*member, *key)).or_default(),
             Event::Resumed(member, key) => _ = self.pauses.remove(&(*member, *key)),
@@ -224,7 +232,7 @@ impl<'a> Model<'a> {
             Event::StoredResume(key) => self.stored_pauses.retain(|(_, it), _| it != key),
             Event::Returned(reply) => self.returned(reply),
             Event::Failed(error) => return Err(Fault::new("call failed", error)),
-            Event::Receipt(..) | Event::Called(_) => {}
+            Event::Receipt(..) | Event::Called(_) | Event::Entry(..) => {}
         }
         Ok(())
     }
@@ -265,6 +273,7 @@ impl<'a> Model<'a> {
         }
         let record = self.record(id);
         record.failed &= std::mem::take(&mut record.is_being_parked) && !redriven;
+        record.has_begun = true;
         record.detached &= redriven;
         (record.may_be_in_source, record.may_lack_letter) = (false, false);
         record.has_letter &= redriven;
@@ -327,6 +336,9 @@ impl<'a> Model<'a> {
 
     fn turn_ended(&mut self, key: Key, done: &[Id], rejected: Option<Id>) {
         self.running.remove(&key);
+        let counts = |id: &Id| self.records[id].has_begun || !self.scenario.has(Feature::Handovers);
+        let (done, rejected) =
+            (&Vec::from_iter(done.iter().copied().filter(counts)), rejected.filter(counts));
         done.iter().chain(&rejected).for_each(|id| self.record(*id).is_in_redrive = false);
         for id in done {
             if self.scenario.has(Feature::KeepNewest) && !self.record(*id).detached {
@@ -366,7 +378,7 @@ impl<'a> Model<'a> {
             Some((_, error)) => return Err(Fault::new("consumer failed", error)),
         }
         self.members.remove(&member);
-        if self.members.is_empty() {
+        if self.members.is_empty() && !self.is_troubled {
             self.change_all(Need::Done, Need::Never("ran again after a clean stop"));
         }
         Ok(())

@@ -7,6 +7,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
+use crate::handovers::{Point, Trouble, Victim};
+
 /// Identifies a record. The records of a key are sent in ascending order.
 pub(crate) type Id = u16;
 /// An ordering key.
@@ -81,6 +83,14 @@ pub(crate) enum Feature {
     ExactlyOnce,
     /// The handler takes several keys at once, and its [sink](crate::sink) fails some calls.
     Bulk,
+    /// Its calls are windows.
+    Windows,
+    /// Members have `hand_over_after`; see [`handovers`](crate::handovers).
+    Handovers,
+    /// Every third member lacks it.
+    MixedSettings,
+    /// A planted fault: loads of the controls omit the turns that still run.
+    EarlyRelease,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -95,6 +105,12 @@ pub(crate) enum Step {
     /// Shuts the oldest member down.
     Stop,
     StopAll,
+    /// Shuts the nth member down, modulo their number, and does not wait for it.
+    Leave(usize),
+    /// Kills a member when a handover next reaches this point.
+    KillAt(Point, Victim),
+    /// The stored controls of handovers have this trouble for this long.
+    TroubleMs(Trouble, u64),
     /// Drops the oldest member.
     Crash,
     /// Closes the primary handle of a shared log.
@@ -238,6 +254,13 @@ impl Scenario {
         self.features.retain(|it| !matches!(it, Feature::Leases | Feature::Stream));
         self.features.insert(Feature::Bulk);
         self
+    }
+
+    pub(crate) fn with_windows(mut self) -> Self {
+        use Feature::*;
+        self.features.retain(|it| !matches!(it, Batches | KeepNewest | Slots));
+        self.features.insert(Windows);
+        self.with_bulks()
     }
 
     pub(crate) fn with_delay(mut self) -> Self {

@@ -5,8 +5,10 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::future::AbortHandle;
 use procession::{Record, Runtime};
 
+use crate::handovers::{Controls, Watch};
 use crate::history::{Event, Member, Version};
 use crate::outputs::Attempt;
 use crate::scenario::{Feature, Handling, Id, Key, Scenario};
@@ -35,6 +37,10 @@ pub(crate) struct State {
     /// No more transactions fail, because no later run would repeat their records.
     pub(crate) is_ending: bool,
     pub(crate) attempts: Vec<Attempt>,
+    pub(crate) controls: Controls,
+    pub(crate) watch: Watch,
+    /// The members that have neither stopped nor crashed.
+    pub(crate) tasks: BTreeMap<Member, AbortHandle>,
     crashed: BTreeSet<Member>,
 }
 
@@ -63,9 +69,24 @@ impl World {
         let is_alive = !state.crashed.contains(&member);
         if matches!(event, Event::Crashed(_)) {
             state.crashed.insert(member);
+            state.watch.crashed(member);
+        }
+        if matches!(event, Event::Crashed(_) | Event::Stopped(..)) {
+            state.tasks.remove(&member);
         }
         state.events.extend(is_alive.then_some(event));
         is_alive
+    }
+
+    /// Drops a member's future at its next poll.
+    pub(crate) fn kill(&self, member: Member) {
+        let task = self.state().tasks.remove(&member);
+        self.record_of(member, Event::Crashed(member));
+        task.inspect(|task| task.abort());
+    }
+
+    pub(crate) fn has_crashed(&self, member: Member) -> bool {
+        self.state().crashed.contains(&member)
     }
 
     pub(crate) fn fire(&self, feature: &'static str) {
