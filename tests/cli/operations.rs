@@ -82,6 +82,22 @@ fn status_and_explain_name_a_member_in_the_process_that_holds_the_log() {
 }
 
 #[test]
+fn a_seek_says_that_it_drops_records_and_a_replay_drops_none() {
+    let folder = with_orders();
+    let seek = "seek orders --subscription billing --to";
+    folder.refuses(&format!("{seek} 3 --replay"), 1, "no committed offset");
+    folder.ok(&format!("{seek} 1 --execute"));
+    let (plan, latest) = (folder.run(&format!("{seek} 3")), folder.run(&format!("{seek} latest")));
+    assert!(plan.err.contains("would drop") && plan.err.contains("add --replay"), "{plan:?}");
+    assert!(latest.err.contains("would drop") && !latest.err.contains("--replay"), "{latest:?}");
+
+    assert!(folder.ok(&format!("{seek} 3 --replay")).contains("2 before the target"));
+    assert_eq!(folder.fields(&format!("{seek} 3 --replay --execute"), "to target"), json!([1, 3]));
+    let dropped = folder.run(&format!("{seek} 3 --execute"));
+    assert!(dropped.err.contains("has dropped"), "{dropped:?}");
+}
+
+#[test]
 fn seek_takes_a_time_before_now() {
     let folder = with_orders();
     folder.ok("seek orders --subscription billing --to latest --execute");

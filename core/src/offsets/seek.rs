@@ -18,6 +18,9 @@ const CLAIMS_MAX: usize = 32;
 /// Afterwards, every record below the new position is finished and every other one is delivered, whether or not it
 /// ran before. Finished ranges, the cursors of isolated groups and crash counts are discarded.
 ///
+/// **Unfinished records below the new position never run.** Even a seek into the past can drop some, if a key has been
+/// waiting for longer. Use [`replay`](Self::replay) unless you mean to drop records.
+///
 /// # Dead letters and parked groups
 /// The next run retires the dead letters of records that it delivers again. The others stay, and their groups stay
 /// parked. A run without the park log, or with one that has lost parked records,
@@ -46,6 +49,7 @@ pub struct SeekRequest {
     access: Access,
     to: SeekTo,
     partition: Option<Partition>,
+    replays: bool,
 }
 
 /// The old and new position of one partition.
@@ -58,18 +62,29 @@ pub struct PartitionSeek {
     pub from: Option<Offset>,
     /// The offset at which delivery resumes.
     pub to: Offset,
+    /// The offset that was asked for. A [replay](SeekRequest::replay) may resume below it.
+    pub target: Offset,
     /// The end of the partition.
     pub end: Offset,
 }
 
 impl SeekRequest {
     pub(super) const fn new(access: Access, to: SeekTo) -> Self {
-        Self { access, to, partition: None }
+        Self { access, to, partition: None, replays: false }
     }
 
     /// Moves only this partition. If the subscription is new, the others then start at their earliest offsets.
     pub const fn partition(mut self, partition: Partition) -> Self {
         self.partition = Some(partition);
+        self
+    }
+
+    /// Drops no record: a partition whose oldest unfinished record is below the target resumes at that record. The
+    /// finished records between the two then run again too.
+    ///
+    /// A partition without progress is refused with [`NotFound`](ErrorKind::NotFound).
+    pub const fn replay(mut self) -> Self {
+        self.replays = true;
         self
     }
 
@@ -129,10 +144,27 @@ impl SeekRequest {
 
     async fn resolve(&self) -> Result<Vec<PartitionSeek>, Error> {
         self.access.check_store(ACTION).await?;
-        let seeks = self.positions().await?;
+        let mut seeks = self.positions().await?;
+        if self.replays {
+            self.keep_unfinished(&mut seeks).await?;
+        }
         let moved = seeks.iter().map(|seek| (seek.partition, seek.to)).collect();
         check_barriers(&self.access, Planned::new(&self.access, moved)).await?;
         Ok(seeks)
+    }
+
+    async fn keep_unfinished(&self, seeks: &mut [PartitionSeek]) -> Result<(), Error> {
+        for (seek, start) in seeks.iter_mut().zip(self.offsets(Position::Earliest).await?) {
+            let Some(progress) = self.access.read(seek.partition).await? else {
+                return Err(self.access.error_in(ErrorKind::NotFound, ACTION, seek.partition).with_hint(
+                    "it has no committed offset, so nothing can be replayed; check the subscription's name, or seek \
+                     without `replay` (--replay)",
+                ));
+            };
+            (seek.from, seek.to) =
+                (Some(progress.next), replayed_from(seek.target, progress.next, start));
+        }
+        Ok(())
     }
 
     /// The new positions, from the log alone.
@@ -154,7 +186,7 @@ impl SeekRequest {
                     offset
                 }
             };
-            Ok(PartitionSeek { partition, from: None, to, end })
+            Ok(PartitionSeek { partition, from: None, to, target: to, end })
         };
         starts.into_iter().zip(ends).enumerate().map(seek).collect()
     }
@@ -172,7 +204,15 @@ impl SeekRequest {
     async fn claim(&self, seek: &mut PartitionSeek) -> Result<Change, Error> {
         let PartitionSeek { partition, to, .. } = *seek;
         let mut claimed = self.access.claim(ACTION, partition, None).await?;
+        let planned = seek.from;
         seek.from = claimed.as_ref().map(|(_, progress)| progress.next);
+        if seek.from < planned {
+            let hint = "another command has moved it back meanwhile; nothing was changed; repeat the replay";
+            return Err(self
+                .access
+                .error_in(ErrorKind::Mismatch, ACTION, partition)
+                .with_hint(hint));
+        }
         if claimed.is_none() {
             claimed = self.access.claim(ACTION, partition, Some(to)).await?;
         }
@@ -183,6 +223,12 @@ impl SeekRequest {
         })?;
         Ok((partition, epoch, moved(&progress, to)))
     }
+}
+
+/// Where a replay to `target` resumes, in a partition that has the records from `start` on, and has finished those below
+/// `next`.
+pub(crate) fn replayed_from(target: Offset, next: Offset, start: Offset) -> Offset {
+    target.min(next.max(start))
 }
 
 /// Refuses positions that could reorder a group that a resize has moved.

@@ -74,7 +74,9 @@
 //!   release run. With `key` and `newest=true`, a redrive runs only the newest letter, and returns
 //!   how many it `dropped`.
 //! - `/api/seek` takes `to` (`earliest`, `latest`, an offset, a time, or one before now such as
-//!   `-1h`), and optionally `log`, `partition` and `forget=true`. `/api/skip` takes `partition`,
+//!   `-1h`), and optionally `log`, `partition`, `forget=true` and `replay=true`. Without `replay`, a
+//!   partition whose `to` is above its `from` drops unfinished records. With it, a partition that
+//!   resumes below the requested offset has that as `target`. `/api/skip` takes `partition`,
 //!   `offset` and optionally `log`. Both are dry runs without `execute=true`. They return the
 //!   `partitions`, each with `moved` or a `reason`, and cancel turns that run for another 20 s.
 //!

@@ -57,6 +57,39 @@ fn a_live_seek_replays_in_order_and_its_dry_run_changes_nothing() {
 }
 
 #[test]
+fn a_replay_keeps_the_records_of_a_key_that_has_waited_since_before_its_target() {
+    let (world, log, effects) = (Virtual::new(), log_of(1, round_robin(3, 9)), Effects::default());
+    let target = SeekTo::Offset(Offset::new(6));
+    let error = block_on(log.offsets("test").seek(target).replay().execute()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NotFound);
+    run_during(
+        &world,
+        builder(&world, &log),
+        |turn| record(&world, &effects, turn),
+        async |handle| {
+            handle.pause_group("g1");
+            world.sleep(ms(500)).await;
+            assert_eq!(outcomes(&handle.seek(target).dry_run().await.unwrap()), [Ok((1, 6))]);
+            let stopped = log.offsets("test").seek(target).replay().dry_run().await.unwrap();
+            assert_eq!((stopped[0].to.get(), stopped[0].target.get()), (1, 6));
+
+            let replay = handle.seek(target).replay();
+            let plan = replay.dry_run().await.unwrap();
+            assert_eq!(
+                (outcomes(&plan), plan.partitions[0].target),
+                (vec![Ok((1, 1))], Some(Offset::new(6)))
+            );
+            assert_eq!(replay.execute().await.unwrap(), plan);
+            handle.resume_group("g1");
+            world.sleep(ms(500)).await;
+        },
+    );
+    assert_eq!(of_group(&effects, "g1"), [0, 1, 2]);
+    let stopped = block_on(log.offsets("test").seek(target).replay().execute()).unwrap();
+    assert_eq!((stopped[0].from, stopped[0].to.get()), (Some(Offset::new(9)), 6));
+}
+
+#[test]
 fn a_seek_to_the_end_passes_only_the_records_that_existed_at_the_call_and_keeps_pauses() {
     let (world, log, effects) =
         (Virtual::new(), log_of(1, round_robin(2, 200)), Effects::default());

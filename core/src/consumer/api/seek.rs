@@ -25,7 +25,7 @@ impl Handle {
     ///
     /// ```
     /// # async fn f(handle: procession_core::Handle) -> Result<(), procession_core::Error> {
-    /// let report = handle.seek("-1h".parse()?).execute().await?;
+    /// let report = handle.seek("-1h".parse()?).replay().execute().await?;
     /// for it in &report.partitions {
     ///     match it.not_moved {
     ///         None => println!("{} {}: {:?} to {:?}", it.log, it.partition, it.from, it.to),
@@ -35,7 +35,13 @@ impl Handle {
     /// # Ok(()) }
     /// ```
     pub fn seek(&self, to: SeekTo) -> LiveSeek {
-        LiveSeek { request: Request::new(self), to, partitions: BTreeSet::new(), forgets: false }
+        LiveSeek {
+            request: Request::new(self),
+            to,
+            partitions: BTreeSet::new(),
+            forgets: false,
+            replays: false,
+        }
     }
 
     /// Returns a request to mark one record of this member's partitions as finished without running it.
@@ -61,6 +67,7 @@ pub struct LiveSeek {
     to: SeekTo,
     partitions: BTreeSet<Partition>,
     forgets: bool,
+    replays: bool,
 }
 
 impl LiveSeek {
@@ -73,6 +80,13 @@ impl LiveSeek {
     /// Selects a partition in each selected log that has it. Call it again to select several. The default is all.
     pub fn partition(mut self, partition: Partition) -> Self {
         self.partitions.insert(partition);
+        self
+    }
+
+    /// Drops no record: a partition whose oldest unfinished record is below the target resumes at that record. **Without
+    /// it, the unfinished records below the target never run.**
+    pub const fn replay(mut self) -> Self {
+        self.replays = true;
         self
     }
 
@@ -147,7 +161,7 @@ impl LiveSeek {
             return Err(request.error(ErrorKind::NotFound, hint));
         }
         let is_exact = matches!(self.to, SeekTo::Offset(_));
-        let change = Change::Seek { is_exact, forgets: self.forgets };
+        let change = Change::Seek { is_exact, forgets: self.forgets, replays: self.replays };
         let mut targets = Vec::new();
         for (log, seeks) in logs.into_iter().zip(seeks) {
             let id = |seek: &PartitionSeek| PartitionId::new(log, seek.partition);
@@ -298,7 +312,16 @@ impl Request {
             let (to, not_moved) = (end.map(|_| offset), Some(NotMoved::Stopped));
             rows.insert(
                 id,
-                PartitionMove { log, partition, from: None, to, end, not_moved, detail: None },
+                PartitionMove {
+                    log,
+                    partition,
+                    from: None,
+                    to,
+                    target: to,
+                    end,
+                    not_moved,
+                    detail: None,
+                },
             );
         }
         // In one step, so that of two seeks at once, one gets all partitions.

@@ -42,6 +42,8 @@ pub(crate) enum Change {
         /// The target is an offset, so a later one is no substitute if retention deletes it.
         is_exact: bool,
         forgets: bool,
+        /// It stops at the oldest unfinished record.
+        replays: bool,
     },
     Skip(Stored),
     /// The progress stays as it is. No caller waits.

@@ -31,6 +31,8 @@ pub(crate) struct SeekParams {
     #[serde(default)]
     forget: bool,
     #[serde(default)]
+    replay: bool,
+    #[serde(default)]
     execute: bool,
 }
 
@@ -49,6 +51,9 @@ pub(crate) async fn seek(
     }
     if params.forget {
         seek = seek.forget();
+    }
+    if params.replay {
+        seek = seek.replay();
     }
     let report = if params.execute { seek.execute().await } else { seek.dry_run().await };
     let mut answer = answer(&report.map_err(refusal)?, params.execute);
@@ -101,7 +106,7 @@ fn row(it: &PartitionMove) -> Value {
         Some(detail) => format!("{reason} ({detail})"),
         None => reason.to_string(),
     });
-    json!({
+    let mut row = json!({
         "log": it.log,
         "partition": it.partition,
         "moved": it.not_moved.is_none(),
@@ -110,7 +115,11 @@ fn row(it: &PartitionMove) -> Value {
         "end": it.end,
         "reason": it.not_moved.map(NotMoved::as_str),
         "detail": detail,
-    })
+    });
+    if it.target > it.to {
+        row["target"] = json!(it.target);
+    }
+    row
 }
 
 /// Repeating the request does not help if its target is wrong.

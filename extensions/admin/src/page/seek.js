@@ -9,6 +9,12 @@
     html("input", { name: "forget", type: "checkbox" }),
     " inbox forgets",
   );
+  const replay = html(
+    "label",
+    { class: "muted", title: "Resumes at the oldest unfinished record if that is before the position. It does not apply to latest" },
+    html("input", { name: "replay", type: "checkbox", checked: true }),
+    " keep unfinished records",
+  );
   const form = html(
     "form",
     { id: "seek-form", class: "buttons" },
@@ -16,6 +22,7 @@
     input("target", "Position or offset", ""),
     input("partition", "Partition", ""),
     input("log", "Log", ""),
+    replay,
     forget,
     html("button", { id: "seek-plan" }, "Plan"),
   );
@@ -39,17 +46,17 @@
     Object.assign(fields.target, { required: true, placeholder: isSeek ? "-1h, earliest, latest, offset" : "offset" });
     Object.assign(fields.partition, { required: !isSeek, placeholder: isSeek ? "all partitions" : "partition" });
     fields.log.placeholder = isSeek ? "all logs" : "log, if there are several";
-    forget.hidden = !isSeek;
+    forget.hidden = replay.hidden = !isSeek;
     showTable(table, [], []);
     show(summary);
   }
 
   const note = (text, tone = "") => html("p", { class: `note ${tone && `toned ${tone}`}` }, visible(text));
 
-  function change({ moved, from, to, reason }, executed) {
+  function change({ moved, from, to, target, reason }, executed) {
     if (!moved) return badge(reason.replaceAll("_", " "), "bad");
     const text = to < from ? `back ${count(from - to)}` : to > from ? `forward ${count(to - from)}` : "same offset";
-    return badge(text, executed ? "good" : "accent");
+    return badge(target ? `${text}, ${count(target - to)} before the target` : text, executed ? "good" : "accent");
   }
 
   function showAnswer({ partitions, notes, record, executed, complete, to }, confirm) {
@@ -69,6 +76,7 @@
     const canExecute = confirm && moved.length > 0 && !record?.was_finished;
     show(
       summary,
+      to !== undefined && moved.some((row) => row.from < row.to) && note(`The unfinished records before the new position ${executed ? "were" : "would be"} dropped.`, "bad"),
       note(text, complete ? executed && "good" || "" : "bad"),
       reasons.map((it) => note(it)),
       notes.map((it) => note(it, "warn")),
@@ -94,7 +102,8 @@
   }
 
   async function execute(route, params, text) {
-    const loses = route === "skip" ? "It will never run." : "Records before the new position will not run, and those after it run again.";
+    const seeks = params.replay ? "The records from the new position on run again." : "Records before the new position will not run, and those after it run again.";
+    const loses = route === "skip" ? "It will never run." : seeks;
     if (!(await confirmAction(route === "skip" ? "Skip" : "Seek", `${text} ${loses}`))) return;
     reset();
     show(summary, note("Waiting for the running turns, for up to 20 s."));
@@ -109,7 +118,8 @@
     reset();
     const [route, asked] = [fields.route.value, version];
     const value = (name) => fields[name].value.trim() || undefined;
-    const target = route === "skip" ? { offset: value("target") } : { to: value("target"), forget: fields.forget.checked };
+    const replay = (fields.replay.checked && value("target") !== "latest") || undefined;
+    const target = route === "skip" ? { offset: value("target") } : { to: value("target"), forget: fields.forget.checked, replay };
     const params = { consumer: status.consumer, log: value("log"), partition: value("partition"), ...target };
     const plan = await post(route, params, () => version === asked);
     // The plan has the instant that a relative time stood for.

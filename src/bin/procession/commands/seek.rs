@@ -13,10 +13,11 @@ use crate::output::{Output, json, note};
 ///
 /// Prints the old and new positions, and changes them only with --execute, which is refused while the subscription
 /// has members. Every record from the new position on is delivered again, even if it was parked or dead-lettered.
-/// Groups that are parked below the new position stay parked.
+/// Groups that are parked below the new position stay parked. Other unfinished records below it are dropped, unless you
+/// add --replay.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession seek data/orders --subscription billing --to -1h
+  procession seek data/orders --subscription billing --to -1h --replay
   procession seek data/orders --subscription billing --to 1042 --partition 3 --execute
   procession seek kafka://localhost:9092/orders --subscription billing --to 2026-03-01T08:00:00Z")]
 pub(crate) struct Args {
@@ -31,6 +32,9 @@ pub(crate) struct Args {
     /// Move only this partition
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
+    /// Drop no record: resume at a partition's oldest unfinished record if that is below the position
+    #[arg(long)]
+    replay: bool,
     /// Commit the new positions
     #[arg(long)]
     execute: bool,
@@ -43,15 +47,21 @@ struct Row<'a> {
     partition: u32,
     from: Option<u64>,
     to: u64,
+    /// The requested offset, if a replay resumes below it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<u64>,
     end: u64,
     executed: bool,
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
-    let Args { log, subscription, to, partition, execute } = &args;
-    let request = |offsets: SubscriptionOffsets| match partition {
-        Some(number) => offsets.seek(*to).partition(Partition::new(*number)),
-        None => offsets.seek(*to),
+    let Args { log, subscription, to, partition, replay, execute } = &args;
+    let request = |offsets: SubscriptionOffsets| {
+        let seek = if *replay { offsets.seek(*to).replay() } else { offsets.seek(*to) };
+        match partition {
+            Some(number) => seek.partition(Partition::new(*number)),
+            None => seek,
+        }
     };
     let seeks = match execute {
         true => change(log, subscription, async |offsets| request(offsets).execute().await).await?,
@@ -62,10 +72,14 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         partition: seek.partition.get(),
         from: seek.from.map(Offset::get),
         to: seek.to.get(),
+        target: (seek.to < seek.target).then_some(seek.target.get()),
         end: seek.end.get(),
         executed: *execute,
     };
     let rows: Vec<_> = seeks.iter().map(row).collect();
+    if !replay {
+        warn_of_drops(rows.iter().map(|row| (row.from, row.to)), *to, *execute);
+    }
     if seeks.iter().any(|seek| seek.from.is_some_and(|from| seek.to < from)) {
         note(
             &"a SQL inbox skips the records that it has already applied; to apply them again, run \
@@ -82,8 +96,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
 fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
     let [a, b, c, d] = ["PARTITION", "FROM", "TO", "END"].map(|head| (head, Side::Right));
     let mut table = Table::new([a, b, c, d, ("CHANGE", Side::Left)]);
-    for Row { partition, from, to, end, .. } in rows {
-        let change = change_of(*from, *to);
+    for Row { partition, from, to, target, end, .. } in rows {
+        let change = change_of(*from, *to, *target);
         let from = from.map_or_else(|| "-".to_owned(), |from| from.to_string());
         table.row(
             [partition.to_string(), from, to.to_string(), end.to_string(), change],
@@ -102,8 +116,37 @@ fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
     format!("{}{result}\n", table.print(None))
 }
 
-/// How far a partition moves.
-pub(super) fn change_of(from: Option<u64>, to: u64) -> String {
+/// Warns if a partition moves forward, given its old and new offset. Returns whether a replay is then worth offering.
+pub(super) fn warn_of_drops(
+    moves: impl Iterator<Item = (Option<u64>, u64)>,
+    to: SeekTo,
+    execute: bool,
+) -> bool {
+    let partitions = moves.filter(|(from, to)| from.is_some_and(|from| from < *to)).count();
+    if partitions == 0 {
+        return false;
+    }
+    let verb = if execute { "has dropped" } else { "would drop" };
+    let remedy = match (to, execute) {
+        (SeekTo::Latest, _) => "",
+        (_, false) => "; to replay without dropping any, add --replay",
+        (_, true) => "; to run them, seek each such partition back to its offset in FROM",
+    };
+    let s = if partitions == 1 { "" } else { "s" };
+    note(&format!(
+        "this seek {verb} the unfinished records below the new position in {partitions} partition{s}{remedy}"
+    ));
+    to != SeekTo::Latest
+}
+
+/// How far a partition moves. `target` is the requested offset, if a replay resumes below it.
+pub(super) fn change_of(from: Option<u64>, to: u64, target: Option<u64>) -> String {
+    if let Some(target) = target {
+        return format!(
+            "oldest unfinished record, {} before the target; the finished ones run again",
+            target - to
+        );
+    }
     match from {
         None => "new".to_owned(),
         Some(from) if from > to => format!("back {}", from - to),

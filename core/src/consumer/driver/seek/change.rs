@@ -13,7 +13,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::NotMoved;
 use crate::consumer::state::{Change, Reply, Target};
 use crate::log::Position;
-use crate::offsets::{SkippedRecord, progress_after_seek};
+use crate::offsets::{SkippedRecord, progress_after_seek, replayed_from};
 use crate::resize::Growth;
 use crate::store::{Commit, Committed, Key};
 use crate::types::{Claim, Epoch, Offset, PartitionId, Progress, Stored};
@@ -43,6 +43,17 @@ pub(super) async fn preview(
         return true;
     }
     let committed = |id| engine.locked(|state| state.assignment().last_commit(id)).map(|it| it.0);
+    let planned = match change {
+        Change::Seek { replays: true, .. } => plan_replay(engine, targets, committed).await,
+        _ => Ok(targets.to_vec()),
+    };
+    let targets = &match planned {
+        Ok(planned) => planned,
+        Err(error) => {
+            targets.iter().for_each(|target| fail(target, &error));
+            return false;
+        }
+    };
     let check = async {
         check_handovers(engine, change, targets)?;
         let Change::Skip(stored) = change else {
@@ -77,6 +88,21 @@ pub(super) async fn preview(
     false
 }
 
+/// Lowers the targets to the `committed` offsets. The replay reads those again after its drain.
+async fn plan_replay(
+    engine: &Engine,
+    targets: &[Target],
+    committed: impl Fn(PartitionId) -> Option<Offset>,
+) -> Result<Vec<Target>, Error> {
+    let starts = engine.log(targets[0].id).ends(Position::Earliest).await?;
+    let lowered = |target: &Target| {
+        let start = starts.get(target.id.number() as usize).copied().unwrap_or_default();
+        let next = committed(target.id).unwrap_or(target.offset);
+        Target { offset: replayed_from(target.offset, next, start), ..target.clone() }
+    };
+    Ok(targets.iter().map(lowered).collect())
+}
+
 /// How long a drained partition waits for the others. Those of a resized log must move together.
 pub(super) async fn batch_within(engine: &Engine, targets: &[Target], usual: Duration) -> Duration {
     let log = engine.log(targets[0].id);
@@ -93,8 +119,8 @@ pub(super) async fn apply(engine: Arc<Engine>, change: Change, targets: Vec<Targ
     let planned = match (&change, &mut claims[..]) {
         (Change::ClaimAgain, _) | (_, []) => return,
         (Change::Skip(stored), [claimed, ..]) => skip(engine, stored, claimed).await,
-        (&Change::Seek { is_exact, forgets }, _) => {
-            seek(engine, &mut claims, is_exact, forgets).await
+        (&Change::Seek { is_exact, forgets, replays }, _) => {
+            seek(engine, &mut claims, is_exact, forgets, replays).await
         }
     };
     if let Err(error) = planned {
@@ -144,11 +170,12 @@ async fn seek(
     claims: &mut Vec<Claimed>,
     is_exact: bool,
     forgets: bool,
+    replays: bool,
 ) -> Result<(), Error> {
     let log = engine.log(claims[0].target.id);
     // Retention may have run during the drain.
     let starts = log.ends(Position::Earliest).await?;
-    claims.retain_mut(|Claimed { target, .. }| {
+    claims.retain_mut(|Claimed { target, from, .. }| {
         let start = starts.get(target.id.number() as usize).copied().unwrap_or_default();
         if is_exact && target.offset < start {
             let detail = format!("retention has deleted the offset; the earliest one is {start}");
@@ -156,6 +183,9 @@ async fn seek(
             return false;
         }
         target.offset = target.offset.max(start);
+        if replays {
+            target.offset = replayed_from(target.offset, *from, start);
+        }
         true
     });
     if claims.is_empty() {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::answer::{items, key, require_complete, text, words};
 use super::server::{Query, Server};
-use crate::commands::seek::change_of;
+use crate::commands::seek::{change_of, warn_of_drops};
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
 use crate::output::table::{Side, Table};
@@ -13,8 +13,8 @@ use crate::output::{Output, note};
 
 /// Move the running subscription to the earliest or latest record, an offset or a time
 ///
-/// Prints the old and new positions of all logs, and changes them only with --execute. The exit code is 1 if a
-/// partition is not moved.
+/// Prints the old and new positions of all logs, and changes them only with --execute. Unfinished records below
+/// the new position are dropped, unless you add --replay. The exit code is 1 if a partition is not moved.
 #[derive(Debug, clap::Args)]
 pub(super) struct SeekArgs {
     /// `earliest`, `latest`, an offset, an RFC 3339 time, a date (at 00:00 UTC), or a time before now such as -1h
@@ -26,6 +26,9 @@ pub(super) struct SeekArgs {
     /// Move only this partition
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
+    /// Drop no record: resume at a partition's oldest unfinished record if that is below the position
+    #[arg(long)]
+    replay: bool,
     /// Make the SQL inbox forget the replayed records, so that it applies them again
     #[arg(long)]
     forget: bool,
@@ -54,16 +57,17 @@ pub(super) struct SkipArgs {
 }
 
 pub(super) fn seek(server: &Server, args: &SeekArgs, out: Output) -> Result<(), CliError> {
-    let SeekArgs { to, ref log, partition, forget, execute } = *args;
+    let SeekArgs { to, ref log, partition, replay, forget, execute } = *args;
     let query = Query::default().with("to", to).optional("log", log.as_ref());
-    let query = query.optional("partition", partition).flag("forget", forget);
+    let query =
+        query.optional("partition", partition).flag("replay", replay).flag("forget", forget);
     let answer = server.post("seek", query.flag("execute", execute))?;
     let [a, b, c, d] = ["PARTITION", "FROM", "TO", "END"].map(|head| (head, Side::Right));
     let mut table = Table::new([("LOG", Side::Left), a, b, c, d, ("CHANGE", Side::Left)]);
     let rows = items(&answer["partitions"]);
     for row in rows {
         let change = match row["to"].as_u64().filter(|_| row["moved"] == true) {
-            Some(to) => change_of(row["from"].as_u64(), to),
+            Some(to) => change_of(row["from"].as_u64(), to, row["target"].as_u64()),
             None if row["reason"] == "unknown" => "unknown".to_owned(),
             None => format!("not moved: {}", words(&row["reason"])),
         };
@@ -81,10 +85,19 @@ pub(super) fn seek(server: &Server, args: &SeekArgs, out: Output) -> Result<(), 
     if forget {
         again.push_str(" --forget");
     }
-    let moved = rows.iter().filter(|row| row["moved"] == true).count();
+    let moved: Vec<_> = rows.iter().filter(|row| row["moved"] == true).collect();
+    let moves = moved.iter().filter_map(|row| Some((row["from"].as_u64(), row["to"].as_u64()?)));
+    let offers_replay = !replay && warn_of_drops(moves, to, execute);
+    let (plain, replaying) = (server.command(&again), server.command(&format!("{again} --replay")));
     let result = match execute {
-        true => format!("moved {moved} of {} partitions to {to}", rows.len()),
-        false => format!("dry run; to move them, run: {} --execute", server.command(&again)),
+        true => format!("moved {} of {} partitions to {to}", moved.len(), rows.len()),
+        false if offers_replay => format!(
+            "dry run; to replay without dropping records, run: {replaying} --execute\nto drop them, run: {plain} --execute"
+        ),
+        false => format!(
+            "dry run; to move them, run: {} --execute",
+            if replay { replaying } else { plain }
+        ),
     };
     out.report(&answer, &format!("{}{result}\n", table.print(None)))?;
     finish(&answer, execute)
