@@ -251,6 +251,30 @@ fn a_seek_and_a_skip_of_the_running_key_are_refused() {
 }
 
 #[test]
+fn a_key_is_listed_until_its_result_is_committed() {
+    let site = Site::new(&SLOW);
+    let old = site.old().build().unwrap();
+    let (handle, consumer) = (old.handle(), site.new_member().build().unwrap());
+    let new = consumer.handle();
+    new.pause();
+    let script = async {
+        site.world.sleep(secs(10)).await;
+        handle.request_shutdown();
+        join(site.work("new", consumer), async {
+            site.world.sleep(secs(200)).await;
+            assert_eq!(new.status().await.handed_over[0].runs_on, None);
+            new.resume();
+            site.world.sleep(secs(1)).await;
+            assert_eq!(new.status().await.handed_over, []);
+            new.request_shutdown();
+        })
+        .await;
+    };
+    site.world.block_on(join(site.work("old", old), script));
+    assert_eq!(site.turns(), ["old 0 0-180", "new 1 210-210"]);
+}
+
+#[test]
 fn a_member_without_controls_refuses_a_partition_whose_turns_still_run() {
     let site = Site::new(&SLOW);
     let old = site.old().build().unwrap();

@@ -180,6 +180,20 @@ fn each_command_for_the_key_takes_effect_or_is_refused_on_either_member() {
 }
 
 #[test]
+fn a_forced_retry_that_was_refused_does_not_cancel_the_command_at_a_later_handover() {
+    let folder = folder("5m");
+    let old = Sidecar::start(&folder, &format!("{EXEC} {} --exec {SCRIPT}", options("old")));
+    wait_until(|| folder.read("ran") == "slow\n");
+    folder.run(&admin(&old, "retry a --force")).fails(&["cannot be cancelled"]);
+    leave(&folder, &old);
+    let new = new_command(&folder, "");
+    folder.write("go", "");
+    old.wait().ok();
+    wait_until(|| folder.read("ran") == "slow\nquick\nnext\n");
+    new.stop();
+}
+
+#[test]
 fn a_forced_retry_reaches_a_peer_that_has_left() {
     let server =
         Server::start(|it| if it.number == 0 { Reply::Raw(String::new()) } else { status(200) });

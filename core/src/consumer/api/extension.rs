@@ -213,6 +213,13 @@ impl ExtensionHandle<'_> {
         turns
     }
 
+    /// Takes back the cancellation of turns that could not be dropped, so that it has no later effect.
+    pub fn keep_turns(&self, turns: &[TurnId]) {
+        if let Some(engine) = self.0.engine() {
+            engine.locked(|state| state.keep_turns(turns));
+        }
+    }
+
     /// Whether such a turn still runs. One that blocks its thread, or that the application holds, cannot be dropped.
     #[must_use]
     pub fn is_cancelling(&self, turn: TurnId) -> bool {

@@ -166,9 +166,9 @@ impl RunningTurns {
         cancelled
     }
 
-    pub(super) fn cancel_turn(&mut self, id: TurnId) {
+    pub(super) fn set_cancelled(&mut self, id: TurnId, is_cancelled: bool) {
         if let Some(turn) = self.turns.get_mut(id) {
-            turn.is_cancelled = true;
+            turn.is_cancelled = is_cancelled;
         }
     }
 

@@ -72,7 +72,7 @@ pub struct Status {
     /// Up to ten of the groups that wait [at a barrier](GroupCondition::AtBarrier).
     pub at_barrier: Vec<GroupStatus>,
     /// Up to ten of the groups whose turns [still run](GroupCondition::HandedOver) although their partition has moved
-    /// from or to this member.
+    /// from or to this member. A group stays listed until its result is committed, which a pause can delay.
     pub handed_over: Vec<GroupStatus>,
     /// Up to 100 of the keys that are [paused](crate::Handle::pause_group), whether or not they have records.
     pub paused_groups: Vec<GroupKey>,

@@ -278,6 +278,14 @@ impl Incoming {
         })
     }
 
+    /// The groups with a result of an earlier owner that no commit covers yet.
+    pub(in crate::consumer::state) fn uncommitted(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = &Group> {
+        self.claims.get(&partition).into_iter().flat_map(|it| it.results.keys())
+    }
+
     /// The renewal of the entry with this name, or 0.
     pub(in crate::consumer::state) fn renewal(&self, name: Name) -> u64 {
         self.entries.get(&name).map_or(0, |it| it.entry.renewal)

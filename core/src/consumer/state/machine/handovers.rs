@@ -54,7 +54,7 @@ impl State {
             };
             let names = self.running.describe_turns(&turns);
             for turn in turns {
-                self.running.cancel_turn(turn);
+                self.running.set_cancelled(turn, true);
             }
             cancelled.push((claim.partition, format!("{cause}; still running: {names}")));
         }
@@ -146,6 +146,13 @@ impl State {
         match self.outgoing.is_granted(turn) {
             true => self.running.is_cancelled(turn),
             false => self.assignment.is_cancelled(claim),
+        }
+    }
+
+    /// Takes back an operator's cancellation. That of a handed-over turn stays, because its lease may be the cause too.
+    pub(crate) fn keep_turns(&mut self, turns: &[TurnId]) {
+        for turn in turns.iter().filter(|turn| !self.outgoing.is_granted(**turn)) {
+            self.running.set_cancelled(*turn, false);
         }
     }
 
@@ -338,22 +345,26 @@ impl State {
                 |key| format!("key \"{}\"", wording::key(key)),
             );
             return Some(format!(
-                "{name} has been running at offset {head} on member {member:?} for {age:.0?}; repeat the command when \
-                 that turn has ended, or pause the key and end the turn with `procession admin retry KEY --force`"
+                "{name} has been running at offset {head} on member {member:?} for {age:.0?}; repeat the command a few \
+                 seconds after that turn has ended; to end it, pause the key and run `procession admin retry KEY --force`"
             ));
         }
         let (group, offset) = skipped?;
         (self.incoming.passage(partition, &group, offset) != Passage::Run).then(|| {
-            "the previous owner has run this record; repeat the command in a moment".to_owned()
+            "the previous owner has run this record, and it is committed as soon as turns can start here; if the \
+             consumer is paused, resume it"
+                .to_owned()
         })
     }
 
-    /// The groups whose turns run although their partition has moved, from or to this member.
+    /// The groups whose turns run although their partition has moved, from or to this member, and those whose results
+    /// are not committed yet.
     pub(super) fn handed_over_scopes(&self, now: Instant) -> impl Iterator<Item = Scope> {
         let mut scopes: BTreeSet<_> = self.own_handed_over().collect();
         for partition in self.assignment.partitions() {
             let held = self.incoming.elsewhere(self.place(partition), now);
-            scopes.extend(held.map(|it| Scope { partition, key: it.group.key().cloned() }));
+            let groups = held.map(|it| it.group).chain(self.incoming.uncommitted(partition));
+            scopes.extend(groups.map(|group| Scope { partition, key: group.key().cloned() }));
         }
         scopes.into_iter()
     }
