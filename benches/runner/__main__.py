@@ -5,6 +5,7 @@ others only print their figures. A case is replaced as a whole, so that it never
 """
 
 import argparse
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,9 +15,9 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from . import build, headlines, reports, results, tables
-from .cases import CASES, COMPARED, MAIN, Case, KafkaCase
+from .cases import CASES, COMPARED, MAIN, Case, DeployCase, KafkaCase
 from .execute import Broker, Settings, measure
-from .paths import BENCHES, ROOT, TARGET
+from .paths import BENCHES, DEPLOY, ROOT, TARGET
 from .reports import REPORTS, Report
 from .results import BenchmarkError, Origin, Sample
 
@@ -106,6 +107,8 @@ def run(args: argparse.Namespace) -> None:
             samples += [s for s in measured if s.contender != COMPARED]
             results.write(output.data, samples)
             output.draw(samples)
+            if isinstance(case, DeployCase):
+                shutil.copy(DEPLOY / "deploy.svg", output.page.parent)
     print(f"Measured in {time.monotonic() - begun:.0f} s. See {output.page}")
     if failed:
         raise BenchmarkError(f"these cases failed and keep their stored figures: {' '.join(failed)}")

@@ -9,6 +9,7 @@ from .cases import (
     CLI,
     HTTP_BENCH,
     Case,
+    DeployCase,
     KafkaCase,
     LocalCase,
     PostgresCase,
@@ -26,7 +27,7 @@ def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
     arms = {arm for case in kafka for arm in settings.arms(case)}
     needed = {case.program for case in cases if isinstance(case, LocalCase | PostgresCase)}
     needed |= {CLI} if HTTP_BENCH in needed else set()
-    needed |= {"pcbench", "kafka-arm"} if kafka else set()
+    needed |= {"pcbench", "kafka-arm"} if any(not isinstance(case, DeployCase) for case in kafka) else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
     needed |= {name for case in kafka for name in case.programs}
     has_express = any(arm.startswith("express-") for arm in arms)

@@ -49,6 +49,9 @@ HEADINGS = {
     "cancel_per_s": "Cancelled/s",
     "delay_p50_ms": "Delay p50, ms",
     "delay_p99_ms": "Delay p99, ms",
+    "delay_max_ms": "Longest delay, ms",
+    "repeats": "Repeats",
+    "overlaps": "Overlaps",
 }
 
 
@@ -94,6 +97,11 @@ class KafkaCase(Case):
     needs_postgres: bool = False
     # A library that replaces `malloc` in every arm.
     allocator: str = ""
+
+
+@dataclass(frozen=True)
+class DeployCase(KafkaCase):
+    """The rolling deploy of kafka/deploy.py, which also draws a plot."""
 
 
 @dataclass(frozen=True)
@@ -262,6 +270,11 @@ KAFKA = [
         "kafka-http", "Single requests to axum", PUSH,
         "WHTTP", ("procession-http",), ("pc-vertx",), (CLI, SINK_ARM),
     ),
+    DeployCase(
+        "kafka-deploy", "A rolling deploy beside slow turns",
+        ("delay_p50_ms", "delay_p99_ms", "delay_max_ms", "repeats", "overlaps"),
+        "", (OURS, "procession-hand-over"), ("pc-cooperative",), (CLI,),
+    ),
 ]
 
 # The settings are the fastest that were found; see postgres/README.md.
@@ -332,6 +345,7 @@ TABLES = {
     "kafka-work": ("kafka-10ms", "kafka-zipf"),
     "kafka-slots": ("kafka-slots",),
     "kafka-sinks": ("kafka-upserts", "kafka-express"),
+    "kafka-deploy": ("kafka-deploy",),
     "postgres-rate": ("postgres-batches", "postgres-singles"),
     "appends": ("append-one", "append-retained", "append-producers"),
     "consuming": ("consume-warm",),

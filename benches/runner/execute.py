@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Self
 
 from . import queues
-from .cases import BENCHMARKS, COMPARED, Case, KafkaCase, LocalCase, PostgresCase, Variant
+from .cases import BENCHMARKS, CLI, COMPARED, Case, DeployCase, KafkaCase, LocalCase, PostgresCase, Variant
 from .machine import Watch
-from .paths import KAFKA, ROOT, TARGET
+from .paths import DEPLOY, KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
 
 # How often a disturbed run is tried.
@@ -51,7 +51,7 @@ class Broker:
         except BaseException:
             self.__exit__()
             raise
-        self.arguments = ["--brokers", started["broker"], "--broker-pid", started["pid"]]
+        self.address, self.pid = started["broker"], int(started["pid"])
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -82,6 +82,8 @@ def measure(case: Case, settings: Settings, broker: Broker | None, origin: Origi
     if isinstance(case, PostgresCase):
         return measure_on_postgres(case, settings, origin)
     assert isinstance(case, KafkaCase) and broker is not None
+    if isinstance(case, DeployCase):
+        return measure_deploy(case, settings, broker, origin)
     return measure_on_kafka(case, settings, broker, origin)
 
 
@@ -156,7 +158,8 @@ def postgres() -> Iterator[tuple[str, int]]:
 def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
     arms = settings.arms(case)
     out = TARGET / "kafka" / case.name
-    command = [sys.executable, str(KAFKA / "measure.py"), *broker.arguments, "--out", str(out)]
+    command = [sys.executable, str(KAFKA / "measure.py"), "--out", str(out)]
+    command += ["--brokers", broker.address, "--broker-pid", str(broker.pid)]
     if settings.compared:
         command += ["--extra", f"{COMPARED}={shlex.quote(str(settings.compared))}"]
         arms.append(COMPARED)
@@ -186,6 +189,22 @@ def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin
         if (arm, run) not in samples or samples[arm, run].problem != "out of order":
             samples[arm, run] = Sample(case.name, arm, run, origin, {} if row["failed"] else figures(case, row), found)
     return list(samples.values())
+
+
+def measure_deploy(case: DeployCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
+    """A disturbed measurement is not repeated, because its delays are seconds."""
+    DEPLOY.mkdir(parents=True, exist_ok=True)
+    command = [sys.executable, "-B", str(KAFKA / "deploy.py"), *settings.arms(case), "--brokers", broker.address]
+    command += ["--cli", str(settings.programs / CLI), "--out", str(DEPLOY), "--runs", str(settings.runs)]
+    watch = Watch(broker.pid)
+    output = subprocess.check_output([*command, "--speed", "10" if settings.smoke else "1"], text=True)
+    label = "disturbed" if watch.is_disturbed() else ""
+    lines = map(fields, output.splitlines())
+    samples = [Sample(case.name, it["contender"], int(it["run"]), origin, figures(case, it), label) for it in lines]
+    for it in samples:
+        if it.contender in case.arms and (it.figures["repeats"] or it.figures["overlaps"]):
+            raise BenchmarkError(f"run {it.run} of {it.contender} repeated or overlapped turns; see {DEPLOY}\n{output}")
+    return samples
 
 
 def problem(row: dict[str, str]) -> str:

@@ -6,3 +6,4 @@ BENCHES = Path(__file__).resolve().parent.parent
 ROOT = BENCHES.parent
 KAFKA = BENCHES / "kafka"
 TARGET = BENCHES / "target"
+DEPLOY = TARGET / "kafka" / "kafka-deploy"
