@@ -55,7 +55,7 @@ fn stuck_keys_leave_progress_that_fits_its_limit() {
         false => Ok(CALL),
     };
     site.during(Bulk::window(10_000, SECOND), builder(), sink, async |_| {
-        site.world.sleep(MINUTE).await
+        site.world.sleep(MINUTE).await;
     });
     assert_eq!(site.ledger.done(), (0..210_000).filter(|it| it % 22 % 4 != 0).count());
     site.to_end(Bulk::window(10_000, SECOND), builder(), |_| Ok(CALL));

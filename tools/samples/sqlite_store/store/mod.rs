@@ -205,7 +205,6 @@ impl OffsetStore for SqliteStore {
 /// commits of the key below the epoch are refused. A consumer of [`SqliteStore::subscribe`] needs no
 /// fence: its claim is in the same row.
 #[async_trait]
-#[deny(clippy::missing_trait_methods)]
 impl Fence for SqliteStore {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let own = key.clone();
