@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 use crate::support::hooked::Hooked;
 
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures");
+
 #[test]
 fn released_logs_keep_every_record() {
     for (name, count) in [("clean", 15), ("crashed", 17)] {
@@ -283,6 +285,24 @@ fn a_released_park_log_expires_only_its_finished_letters() {
     assert_eq!(readable(&fixture.parked), globex);
 }
 
+#[test]
+fn a_released_handover_holds_its_running_key_and_keeps_its_result() {
+    let folder = tempfile::tempdir().unwrap();
+    copy_folder(&Path::new(FIXTURES).join("0.1.6/handover"), folder.path());
+    let log = FileLog::open(folder.path().join("orders")).open_blocking().unwrap();
+    let consumer = log.subscribe("billing").build().unwrap();
+    let (handle, (sender, handled)) = (consumer.handle(), mpsc::channel());
+    let run = consumer.run_local(async |turn: Turn| {
+        let held = handle.status().await.handed_over.into_iter().map(|it| (it.key, it.runs_on));
+        handle.request_shutdown();
+        sender.send((turn.offset().get(), held.collect::<Vec<_>>()))
+    });
+    block_on(run).unwrap();
+    // Offset 0 has finished on the old member, and offsets 1 and 3 have the key that still runs there.
+    let held = vec![(Some("running".into()), Some("old".to_owned()))];
+    assert_eq!(handled.try_iter().collect::<Vec<_>>(), [(2, held)]);
+}
+
 struct Fixture {
     orders: FileLog,
     parked: FileLog,
@@ -298,9 +318,8 @@ impl Fixture {
     }
 
     fn copy_of(name: &str) -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures");
         let folder = tempfile::tempdir().unwrap();
-        copy_folder(&source.join(name), folder.path());
+        copy_folder(&Path::new(FIXTURES).join(name), folder.path());
         Self::open(folder)
     }
 
