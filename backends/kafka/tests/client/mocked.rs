@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::executor::block_on;
+use procession_core::production::{Role, Setup};
 use procession_core::{
     Batch, Budget, Epoch, Error, ErrorKind, Key, Log, Offset, OffsetStore, Outcome, Partition,
     Position, Record, Want,
@@ -375,4 +376,19 @@ fn a_group_that_the_broker_does_not_find_has_no_progress() {
     let member = site.join("m1", Duration::ZERO);
     site.events.wait_for(4);
     assert_eq!(member.leave().records_done, 4);
+}
+
+/// A new cluster answers like this until it has loaded its topic of offsets.
+#[test]
+fn the_set_up_of_a_subscription_waits_for_the_group_coordinator() {
+    let cluster = crate::support::Cluster::new(1);
+    let log = crate::support::Site::mocked(&cluster, "new-cluster", 1).log();
+    let faults = cluster.faults();
+    faults.topic_error("parked", Answer::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).unwrap();
+    faults.request_errors(Api::OffsetFetch, &[Answer::RD_KAFKA_RESP_ERR_NOT_COORDINATOR; 8]);
+    let mut setup = Setup::new("billing").unwrap();
+    let options = KafkaLog::connect(cluster.brokers(), "new-cluster");
+    let names = [(Role::Parked, "parked".to_owned())];
+    block_on(options.check_own_topics(&[log], &names, false, &mut setup)).unwrap();
+    assert!(setup.to_string().contains("\"parked\" does not exist"), "{setup}");
 }
