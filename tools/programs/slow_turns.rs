@@ -37,7 +37,8 @@ async fn main() -> Result<(), BoxError> {
     let args = Args::parse();
     let mut terminated = signal(SignalKind::terminate())?;
     let recorder = Recorder::create(&args.history)?.unbuffered().by_clock(now);
-    let log = AnyLog::open(&args.log).kafka(|it| args.properties.iter().fold(it, set)).await?;
+    let properties = args.properties.iter().map(String::as_str);
+    let log = AnyLog::open(&args.log).kafka(|it| properties.fold(it, set)).await?;
     let consumer = log
         .subscribe_for_production(args.subscription)
         .await?
@@ -66,7 +67,7 @@ async fn work(turn: Turn) -> Result<(), BoxError> {
     Ok(())
 }
 
-fn set(options: KafkaOptions, property: &String) -> KafkaOptions {
+fn set(options: KafkaOptions, property: &str) -> KafkaOptions {
     match property.split_once('=').unwrap_or((property, "")) {
         ("group.protocol", "consumer") => options.protocol(Protocol::Consumer),
         ("partition.assignment.strategy", "range") => options.protocol(Protocol::Eager),
