@@ -187,7 +187,7 @@ impl Operator {
         let asked = join_all(self.handles.iter().map(command).collect::<Vec<_>>());
         // After an error, nothing has changed.
         let results = asked.await;
-        if results.iter().any(|it| format!("{it:?}").contains("when that turn has ended")) {
+        if results.iter().any(|it| format!("{it:?}").contains("has been running at offset")) {
             self.world.fire(refusal);
         }
         let reports: Vec<_> = results.into_iter().flatten().collect();

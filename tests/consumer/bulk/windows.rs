@@ -23,8 +23,14 @@ impl Site {
 
     /// After a quiet minute, appends `per_second` records in each of these seconds.
     async fn trickle(&self, keys: usize, per_second: usize, seconds: usize) {
+        self.trickle_padded(keys, per_second, seconds, 0).await;
+    }
+
+    /// The same, with payloads of at least this many bytes.
+    async fn trickle_padded(&self, keys: usize, per_second: usize, seconds: usize, bytes: usize) {
         self.world.sleep(MINUTE).await;
-        let mut records = round_robin(keys, per_second * seconds);
+        let records = round_robin(keys, per_second * seconds);
+        let mut records = records.map(|(key, number)| (key, format!("{number:0>bytes$}")));
         for _ in 0..seconds {
             fill(self.log.clone(), records.by_ref().take(per_second)).await;
             self.world.sleep(SECOND).await;
@@ -111,7 +117,7 @@ fn a_long_window_makes_no_key_late_hot_or_stuck() {
 
 #[test]
 fn a_window_closes_before_it_fills_the_budget() {
-    for budget in [Budget::new(1000, u64::MAX), Budget::new(100_000, 10_000)] {
+    for budget in [Budget::new(1000, u64::MAX), Budget::new(100_000, 16_000_000)] {
         let site = Site::new(1, 0);
         site.during(
             Bulk::window(10_000, HOUR),
@@ -128,7 +134,7 @@ fn a_window_closes_before_it_fills_the_budget() {
                         );
                     }
                 };
-                join(site.trickle(20, 100, 100), watch).await;
+                join(site.trickle_padded(20, 100, 100, 16_000), watch).await;
                 assert!(site.ledger.done() >= 9000, "{:?}", site.records());
                 assert_eq!(handle.counts().isolations, 0);
             },

@@ -102,7 +102,7 @@ const EFFECTS: [&str; 22] = [
 
 #[test]
 fn handovers_keep_order_through_kills_and_failing_controls() {
-    let fixed = 0..120;
+    let fixed = 0..240;
     let seeds = seeds(fixed.clone());
     let is_sample = seeds == fixed || seeds.end - seeds.start >= 1000;
     let coverage = check(seeds, draw);

@@ -355,8 +355,11 @@ impl Incoming {
     fn settle(&mut self, partition: PartitionId) -> bool {
         let Some(claimed) = self.claims.get_mut(&partition) else { return false };
         let Claimed { epoch: own, place, marks, durable, results, .. } = claimed;
+        // A skipped record is covered although earlier ones of its group may not be.
+        let skipped = durable.skipped();
         let is_committed = |group: &Group, through: Offset| {
-            durable.of_group(group.key(), self.tenants.as_ref()).covers(through)
+            let progress = durable.of_group(group.key(), self.tenants.as_ref());
+            through < progress.next || progress.covers(through) && !skipped.contains(&through)
         };
         let before = marks.len();
         marks.retain(|epoch, _| {
