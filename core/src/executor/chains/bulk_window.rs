@@ -12,11 +12,8 @@ use super::live_claim::LiveClaim;
 use super::progress_limit::ahead_min;
 use super::read_ahead::ReadAhead;
 use super::timers::{Nanos, Timeline};
-use crate::types::{Budget, Offset};
 
-/// Records that arrive this soon after their claim have probably waited for a window of the last owner.
-const BACKLOG_WITHIN: Nanos = 10_000_000_000;
-/// The time to read them. If they waited for a whole window, frequent handoffs would write nothing.
+/// The time to read the backlog of a new claim. If it waited for a whole window, frequent handoffs would write nothing.
 const BACKLOG_WAIT: Nanos = 1_000_000_000;
 /// A finished range usually takes two bytes of the progress.
 const RANGE_BYTES: usize = 3;
@@ -30,16 +27,6 @@ pub(super) struct BulkWindow {
     lingering: Vec<u32>,
 }
 
-/// A claim's part of the window.
-#[derive(Debug, Default)]
-pub(super) struct Collected {
-    /// The records below it belong to windows that have closed.
-    end: Offset,
-    held: Budget,
-    /// When the claim began, until its first record.
-    claimed_at: Option<Nanos>,
-}
-
 impl BulkWindow {
     pub(super) const fn closes_at(&self) -> Option<Nanos> {
         self.closes_at
@@ -47,18 +34,6 @@ impl BulkWindow {
 
     pub(super) fn add_lingering(&mut self, chain: u32) {
         self.lingering.push(chain);
-    }
-}
-
-impl Collected {
-    pub(super) fn new(now: Nanos) -> Self {
-        Self { claimed_at: Some(now), ..Self::default() }
-    }
-
-    /// The offset at which a turn that begins at `head` ends. One that begins in the open window is a retry or has a
-    /// backlog, and takes what is there.
-    pub(super) fn end_for(&self, head: Offset) -> Option<Offset> {
-        (head < self.end).then_some(self.end)
     }
 }
 
@@ -90,12 +65,10 @@ impl Chains {
         let (Some(window), Some(live)) = (&mut self.bulk_window, self.claims.live_mut(slot)) else {
             return false;
         };
-        let collected = &mut live.collected;
-        let is_backlog = collected.claimed_at.take().is_some_and(|at| now < at + BACKLOG_WITHIN);
+        let is_backlog = live.collected.add(bytes, now);
         let wait = if is_backlog { self.linger.min(BACKLOG_WAIT) } else { self.linger };
         let latest = now.saturating_add(wait);
         window.closes_at = Some(window.closes_at.map_or(latest, |at| at.min(latest)));
-        collected.held = collected.held.plus(Budget::new(1, bytes));
         window.records += 1;
         window.records >= self.turn_records_max
     }
@@ -103,7 +76,7 @@ impl Chains {
     /// Whether the head of a chain belongs to the open window.
     pub(super) fn is_in_open_window(&self, chain: &Chain) -> bool {
         self.claims.live(chain.slot).is_some_and(|live| {
-            live.window.offset(live.entries.first(chain.tail)) >= live.collected.end
+            live.collected.end_for(live.window.offset(live.entries.first(chain.tail))).is_none()
         })
     }
 
@@ -124,9 +97,9 @@ impl Chains {
     pub(super) fn close_window_if_short(&mut self, now: Nanos) -> bool {
         let is_short = |live: &LiveClaim| {
             let room = live.ceiling(self.claims.pool()).minus(live.main_held());
-            live.collected.held.records > 0
+            live.collected.held().records > 0
                 && live.open == live.deferred
-                && room.minus(live.collected.held).is_spent()
+                && room.minus(live.collected.held()).is_spent()
         };
         let closes = self.bulk_window.as_ref().is_some_and(|it| it.closes_at.is_some())
             && (0..self.claims.len()).filter_map(|slot| self.claims.live(slot)).any(is_short);
@@ -141,8 +114,7 @@ impl Chains {
         let lingering = std::mem::take(&mut **window).lingering;
         for slot in 0..self.claims.len() {
             if let Some(live) = self.claims.live_mut(slot) {
-                (live.collected.end, live.collected.held) =
-                    (live.window.fetch_position(), Budget::ZERO);
+                live.collected.close(live.window.fetch_position());
             }
         }
         for chain in lingering {

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::bulk_window::Collected;
 use super::chain::{Chain, ChainTable};
+use super::collected::Collected;
 use super::cursors::Cursors;
 use super::entries::{Entries, Entry, NIL};
 use super::plan::eviction::{Horizon, WindowSearch};
