@@ -8,11 +8,13 @@ from pathlib import Path
 from .cases import (
     CLI,
     HTTP_BENCH,
+    WINDOW_RATES,
     Case,
     DeployCase,
     KafkaCase,
     LocalCase,
     PostgresCase,
+    WindowCase,
 )
 from .execute import Settings
 from .paths import BENCHES, KAFKA, ROOT, TARGET
@@ -27,7 +29,7 @@ def prepare(cases: list[Case], settings: Settings, is_prebuilt: bool) -> None:
     arms = {arm for case in kafka for arm in settings.arms(case)}
     needed = {case.program for case in cases if isinstance(case, LocalCase | PostgresCase)}
     needed |= {CLI} if HTTP_BENCH in needed else set()
-    needed |= {"pcbench", "kafka-arm"} if any(not isinstance(case, DeployCase) for case in kafka) else set()
+    needed |= {"pcbench", "kafka-arm"} if any(not isinstance(it, DeployCase | WindowCase) for it in kafka) else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
     needed |= {name for case in kafka for name in case.programs}
     has_express = any(arm.startswith("express-") for arm in arms)
@@ -58,10 +60,12 @@ def build(name: str, folder: Path) -> None:
     workspace, profile, selection = {
         CLI: (ROOT, "optimised", ["-p", CLI, "--features", "cli-mimalloc,kafka"]),
         HTTP_BENCH: (BENCHES, "optimised", ["-p", HTTP_BENCH]),
+        WINDOW_RATES: (ROOT, "optimised", ["-p", "procession-programs", "--features", "kafka,tokio"]),
         "prosody-arm": (KAFKA / "prosody", "release", []),
         # Selecting all packages gives their dependencies the same features, so those are built once.
     }.get(name, (BENCHES, "release", ["--workspace"]))
-    cargo = ["cargo", "build", "--profile", profile, *selection, "--bin", name, "--target-dir", "target"]
+    kind, file = ("--example", f"examples/{name}") if name == WINDOW_RATES else ("--bin", name)
+    cargo = ["cargo", "build", "--profile", profile, *selection, kind, name, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)
-    shutil.copy(workspace / "target" / profile / name, folder / name)
+    shutil.copy(workspace / "target" / profile / file, folder / name)

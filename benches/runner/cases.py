@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH = "procession-benches", "postgres-bench", "sql-bench", "sharing-bench"
 HTTP_BENCH, SINK_ARM, CLI = "http-bench", "sink-arm", "procession"
+WINDOW_RATES = "window_rates"
 
 # The heading of each figure, by its key in the benchmarks' output.
 HEADINGS = {
@@ -52,6 +53,7 @@ HEADINGS = {
     "delay_max_ms": "Longest delay, ms",
     "repeats": "Repeats",
     "overlaps": "Overlaps",
+    "calls": "Calls",
 }
 
 
@@ -102,6 +104,11 @@ class KafkaCase(Case):
 @dataclass(frozen=True)
 class DeployCase(KafkaCase):
     """The rolling deploy of kafka/deploy.py, which also draws a plot."""
+
+
+@dataclass(frozen=True)
+class WindowCase(KafkaCase):
+    """A run of tools/programs/window_rates.rs, which measures all arms. The workload is its arguments."""
 
 
 @dataclass(frozen=True)
@@ -275,6 +282,13 @@ KAFKA = [
         ("delay_p50_ms", "delay_p99_ms", "delay_max_ms", "repeats", "overlaps"),
         "", (OURS, "procession-hand-over"), ("pc-cooperative",), (CLI,),
     ),
+    *(
+        WindowCase(
+            f"kafka-window-{keys}", f"Windows on {keys:,} keys", (*RATE, "delay_max_ms", "calls"),
+            f"--keys {keys}", (OURS, "rdkafka-loop"), (), (WINDOW_RATES,),
+        )
+        for keys in (20, 10_000)
+    ),
 ]
 
 # The settings are the fastest that were found; see postgres/README.md.
@@ -346,6 +360,7 @@ TABLES = {
     "kafka-slots": ("kafka-slots",),
     "kafka-sinks": ("kafka-upserts", "kafka-express"),
     "kafka-deploy": ("kafka-deploy",),
+    "kafka-window": ("kafka-window-20", "kafka-window-10000"),
     "postgres-rate": ("postgres-batches", "postgres-singles"),
     "appends": ("append-one", "append-retained", "append-producers"),
     "consuming": ("consume-warm",),

@@ -16,7 +16,19 @@ from pathlib import Path
 from typing import Self
 
 from . import queues
-from .cases import BENCHMARKS, CLI, COMPARED, Case, DeployCase, KafkaCase, LocalCase, PostgresCase, Variant
+from .cases import (
+    BENCHMARKS,
+    CLI,
+    COMPARED,
+    WINDOW_RATES,
+    Case,
+    DeployCase,
+    KafkaCase,
+    LocalCase,
+    PostgresCase,
+    Variant,
+    WindowCase,
+)
 from .machine import Watch
 from .paths import DEPLOY, KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
@@ -84,6 +96,8 @@ def measure(case: Case, settings: Settings, broker: Broker | None, origin: Origi
     assert isinstance(case, KafkaCase) and broker is not None
     if isinstance(case, DeployCase):
         return measure_deploy(case, settings, broker, origin)
+    if isinstance(case, WindowCase):
+        return measure_window(case, settings, broker, origin)
     return measure_on_kafka(case, settings, broker, origin)
 
 
@@ -205,6 +219,18 @@ def measure_deploy(case: DeployCase, settings: Settings, broker: Broker, origin:
         if it.contender in case.arms and (it.figures["repeats"] or it.figures["overlaps"]):
             raise BenchmarkError(f"run {it.run} of {it.contender} repeated or overlapped turns; see {DEPLOY}\n{output}")
     return samples
+
+
+def measure_window(case: WindowCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
+    command = [str(settings.programs / WINDOW_RATES), "--brokers", broker.address, *case.workload.split()]
+    command += ["--window-ms", "200", "--backlog", "10000"] if settings.smoke else []
+    samples = []
+    for run in range(1, settings.runs + 1):
+        watch = Watch(broker.pid)
+        lines = map(fields, subprocess.check_output(command, text=True).splitlines())
+        label = "disturbed" if watch.is_disturbed() else ""
+        samples += [Sample(case.name, it["contender"], run, origin, figures(case, it), label) for it in lines]
+    return [it for it in samples if it.contender in settings.arms(case)]
 
 
 def problem(row: dict[str, str]) -> str:
