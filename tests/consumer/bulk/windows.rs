@@ -116,6 +116,19 @@ fn a_long_window_makes_no_key_late_hot_or_stuck() {
 }
 
 #[test]
+fn a_backlog_behind_slow_calls_makes_no_key_lag() {
+    for keys in [20, 10_000] {
+        let site = Site::new(keys, 150_000);
+        let builder =
+            site.builder().turn_timeout(25 * SECOND).circuit_breaker(CircuitBreaker::default());
+        let summary = site.to_end(Bulk::window(10_000, MINUTE), builder, |_| Ok(2 * SECOND));
+        assert_eq!(summary.isolations, 0);
+        assert_logged(0, &["WARN"]);
+        site.assert_done(150_000);
+    }
+}
+
+#[test]
 fn a_window_closes_before_it_fills_the_budget() {
     for budget in [Budget::new(1000, u64::MAX), Budget::new(100_000, 16_000_000)] {
         let site = Site::new(1, 0);

@@ -15,6 +15,8 @@ use super::timers::{Nanos, Timeline};
 
 /// The time to read the backlog of a new claim. If it waited for a whole window, frequent handoffs would write nothing.
 const BACKLOG_WAIT: Nanos = 1_000_000_000;
+/// A call that takes longer makes its groups lag.
+const CALL_MAX: Nanos = 30_000_000_000;
 /// A finished range usually takes two bytes of the progress.
 const RANGE_BYTES: usize = 3;
 
@@ -83,6 +85,18 @@ impl Chains {
     /// Whether the chain waits for the window, and so is neither slow nor stuck.
     pub(super) fn awaits_window(&self, chain: u32) -> bool {
         self.bulk_window.is_some() && self.groups.get(chain).state == State::Lingering
+    }
+
+    /// Whether the chain waits for a window or a call, or is in one. A backlog of such chains fills the claim, but
+    /// isolating some would gain nothing, because they all advance together.
+    pub(super) fn keeps_up_with_windows(&self, live: &LiveClaim, chain: u32, now: Nanos) -> bool {
+        let it = self.groups.get(chain);
+        let is_served = match it.state {
+            State::Lingering | State::Ready => true,
+            State::Running => !it.is_deferred() && now.saturating_sub(it.since) < CALL_MAX,
+            _ => false,
+        };
+        self.bulk_window.is_some() && is_served && live.head(it).attempts() == 0
     }
 
     /// Closes the window if its time has passed.

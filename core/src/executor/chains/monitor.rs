@@ -143,7 +143,7 @@ impl Chains {
             if let Some(until) = rest.filter(|until| now < *until) {
                 return is_full.then_some(until);
             }
-            let (mut long, held) = self.long_chains(slot)?;
+            let (mut long, held) = self.long_chains(slot, now)?;
             let chains = long.iter().map(|(chain, _)| *chain);
             let room = if is_full { self.isolation_room(slot, chains) } else { 0 };
             long.truncate(room.max(SAMPLES_MIN) + 1);
@@ -157,7 +157,7 @@ impl Chains {
     }
 
     /// The chains whose isolation would make room in the window, longest first, and the records that fill it.
-    fn long_chains(&self, slot: u32) -> Option<(Vec<(u32, u32)>, u64)> {
+    fn long_chains(&self, slot: u32, now: Nanos) -> Option<(Vec<(u32, u32)>, u64)> {
         let ranges_max = self.claims.ranges_max();
         let is_squeezed = self.claims.is_squeezed(slot);
         let live = self.claims.live(slot)?;
@@ -169,7 +169,9 @@ impl Chains {
         );
         let (for_bytes, mut long, mut held) = (self.lacks_only_bytes(slot), Vec::new(), 0);
         for (chain, len) in live.chains(&self.groups) {
-            if !(for_bytes && self.is_evicted(live, chain) || self.awaits_window(chain)) {
+            if !(for_bytes && self.is_evicted(live, chain)
+                || self.keeps_up_with_windows(live, chain, now))
+            {
                 held += u64::from(len);
                 long.extend((len >= least).then_some((chain, len)));
             }
