@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use futures::future::Either;
-use procession::{Budget, Delivery, Record};
+use procession::{Budget, Delivery};
 
 use super::*;
 
@@ -282,7 +282,7 @@ fn bulks_fill_when_the_concurrency_has_room_for_one() {
 #[cfg(feature = "json")]
 #[test]
 fn records_that_wait_for_a_newer_reader_do_not_delay_their_bulks() {
-    use procession::Json;
+    use procession::{Json, Record};
 
     let site = Site::new(1, 0);
     let producer = procession::Producer::new(site.log.clone());

@@ -1,21 +1,17 @@
 //! Shutting down while the brokers are unreachable or the group rebalances.
 
-use std::fmt::{Debug, Write};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
-use tracing::field::Field;
-use tracing::span::{Attributes, Id, Record};
 
 use crate::QUICK;
-use crate::support::{Cluster, PATIENCE, Site, broker, sleep};
+use crate::support::{Cluster, PATIENCE, Site, broker, collect_logs, sleep, take_logs};
 
 #[test]
 fn a_shutdown_without_brokers_takes_drain_within_and_logs_little() {
-    tracing::subscriber::set_global_default(Logger).unwrap();
+    collect_logs();
     let cluster = Cluster::new(1);
     let site = Site::mocked(&cluster, "down", 1)
         .set("session.timeout.ms", 45_000)
@@ -34,8 +30,8 @@ fn a_shutdown_without_brokers_takes_drain_within_and_logs_little() {
     let error = member.end().unwrap_err();
     assert!(begun.elapsed() < 3 * within, "took {:?}", begun.elapsed());
     assert!(error.is_retryable(), "{error:?}");
-    let lines = LINES.lock().unwrap().clone();
-    let lines: Vec<_> = lines.iter().filter(|line| line.contains(&cluster.brokers())).collect();
+    let mut lines = take_logs(&cluster.brokers());
+    lines.retain(|line| line.starts_with("WARN") || line.starts_with("ERROR"));
     assert!((1..=10).contains(&lines.len()), "{} lines: {:?}", lines.len(), lines.first());
 }
 
@@ -92,30 +88,4 @@ fn members_that_shut_down_during_each_others_rebalances_succeed() {
     for member in members {
         member.end().unwrap();
     }
-}
-
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// Collects warnings and errors in [`LINES`].
-struct Logger;
-
-impl tracing::Subscriber for Logger {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        *metadata.level() <= tracing::Level::WARN
-    }
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        let mut line = String::new();
-        event.record(&mut |_: &Field, value: &dyn Debug| write!(line, "{value:?} ").unwrap());
-        LINES.lock().unwrap().push(line);
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
 }
