@@ -246,6 +246,8 @@ fn is_stale_metadata(cause: &KafkaError) -> bool {
                 | Code::UnknownTopicOrPartition
                 | Code::LeaderNotAvailable
                 | Code::NotLeaderForPartition
+                | Code::FencedLeaderEpoch
+                | Code::UnknownLeaderEpoch
         )
     )
 }
