@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::executor::block_on;
 use procession_core::{Batch, ErrorKind, Log, Outcome, Partition, Record};
-use rdkafka::mocking::MockCluster;
 
 use super::log::KafkaLog;
 
 #[test]
 fn dropping_the_log_does_not_wait_for_ever() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     let append =

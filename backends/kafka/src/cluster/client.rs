@@ -95,7 +95,6 @@ pub(crate) fn sleep_before_retry(deadline: Instant) -> bool {
 #[cfg(test)]
 mod tests {
     use rdkafka::TopicPartitionList;
-    use rdkafka::mocking::MockCluster;
     use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
     use super::*;
@@ -104,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_coordinator_that_has_moved_does_not_crash_the_process() {
-        let cluster = MockCluster::new(1).unwrap();
+        let cluster = crate::support::mock_cluster(1);
         cluster.create_topic("topic", 1, 1).unwrap();
         let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
         let metadata_client = MetadataClient::new(options.settings.client(&[], &[])).unwrap();
@@ -121,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_request_that_the_coordinator_does_not_answer_ends_with_its_client() {
-        let cluster = MockCluster::new(1).unwrap();
+        let cluster = crate::support::mock_cluster(1);
         let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
         let metadata_client = MetadataClient::new(options.settings.client(&[], &[])).unwrap();
         let first = Arc::downgrade(&metadata_client.client());

@@ -23,6 +23,16 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Starts librdkafka's mock cluster. As for any client, OpenSSL must first be told not to clean up at exit.
+#[cfg(test)]
+pub(crate) fn mock_cluster(
+    brokers: i32,
+) -> rdkafka::mocking::MockCluster<'static, rdkafka::producer::DefaultProducerContext> {
+    #[cfg(feature = "ssl")]
+    openssl_sys::init();
+    rdkafka::mocking::MockCluster::new(brokers).unwrap()
+}
+
 /// Spawns a thread named `procession-kafka-{role}`.
 pub(crate) fn spawn(
     role: &str,

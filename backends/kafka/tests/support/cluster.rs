@@ -26,6 +26,7 @@ impl Cluster {
 
     /// Its groups wait for more members, for three seconds, as those of a real broker do.
     pub(crate) fn with_slow_groups(brokers: i32) -> Self {
+        init_openssl();
         let mut config = ClientConfig::new();
         Self(config.set("test.mock.num.brokers", brokers.to_string()).create().unwrap())
     }
@@ -110,4 +111,11 @@ impl Cluster {
     pub(crate) fn create(&self, topic: &str, partitions: i32) {
         self.faults().create_topic(topic, partitions, 1).unwrap();
     }
+}
+
+/// Call this before a mock cluster starts. Its client would otherwise make OpenSSL clean up at exit, which crashes the
+/// threads of clients that still run. The library's own clients do the same.
+pub(super) fn init_openssl() {
+    #[cfg(feature = "ssl")]
+    openssl_sys::init();
 }

@@ -84,6 +84,7 @@ pub(crate) fn topic_name(purpose: &str) -> String {
 /// The cluster inside librdkafka: needs nothing installed, and fails when told to. It ends when it
 /// is dropped; `bootstrap_servers()` is what to connect to.
 pub(crate) fn mock(topic: &str, partitions: i32) -> MockCluster<'static, DefaultProducerContext> {
+    cluster::init_openssl();
     let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic(topic, partitions, 1).unwrap();
     cluster

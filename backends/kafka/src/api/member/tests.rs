@@ -7,7 +7,6 @@ use procession_core::{
     Batch, Budget, Claim, Drain, Epoch, Error, ErrorKind, Event, Inlet, Log, Membership, Offset,
     Outcome, Partition, PartitionId, Record, Subscription,
 };
-use rdkafka::mocking::MockCluster;
 
 use super::Member;
 use crate::api::log::KafkaLog;
@@ -36,7 +35,7 @@ impl Inlet for Broken {
 
 #[test]
 fn a_panic_of_the_thread_that_serves_the_group_is_told_and_leaves_the_group() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     let member = Member::new(log.clone(), None);
@@ -51,7 +50,7 @@ fn a_panic_of_the_thread_that_serves_the_group_is_told_and_leaves_the_group() {
 /// A stale start arrives after the partition was reassigned, followed by the current claim's.
 #[test]
 fn a_claim_is_read_from_its_own_place_whatever_was_started_before() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     let send =

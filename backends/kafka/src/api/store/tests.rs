@@ -4,7 +4,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::executor::block_on;
 use procession_core::{Epoch, Key, Log, Offset, OffsetStore, Partition};
-use rdkafka::mocking::MockCluster;
 
 use super::{KafkaStore, STORE_LOCK};
 use crate::api::log::KafkaLog;
@@ -12,7 +11,7 @@ use crate::support::lock;
 
 #[test]
 fn a_claim_that_is_dropped_while_it_waits_does_not_run_later() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     let key = Key { subscription: "s".into(), log: log.info().uuid, partition: Partition::new(0) };

@@ -55,7 +55,7 @@ fn driver(
 /// New records would lie below the position and be skipped silently.
 #[test]
 fn a_log_that_was_truncated_and_rewritten_ends_the_run() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     let (mut driver, recorder, _) = driver(&cluster);
     // The text after an unclean leader election (`rdkafka_offset.c`).
     let reason = "Partition log truncation detected at offset 100: broker end offset is 90";
@@ -71,7 +71,7 @@ fn a_log_that_was_truncated_and_rewritten_ends_the_run() {
 
 #[test]
 fn stale_watermarks_do_not_fail_a_position_that_has_advanced() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     let (mut driver, recorder, claim) = driver(&cluster);
     driver.buffers.advance(P, Offset::new(150));
     let watermarks = |high| Ok((Offset::ZERO, Offset::new(high)));
@@ -85,7 +85,7 @@ fn stale_watermarks_do_not_fail_a_position_that_has_advanced() {
 
 #[test]
 fn deleted_records_end_the_run_only_if_the_consumer_needs_them() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     let (mut driver, recorder, claim) = driver(&cluster);
     *recorder.needs_from.lock().unwrap() = 130;
     let watermarks = |low| Ok((Offset::new(low), Offset::new(200)));
@@ -99,7 +99,7 @@ fn deleted_records_end_the_run_only_if_the_consumer_needs_them() {
 /// The only broker does not know the topic until the member has noticed that.
 #[test]
 fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).unwrap();
     let (mut driver, recorder, _) = driver(&cluster);
@@ -120,7 +120,7 @@ fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
 /// With `Slots`, only the response opens the window that empties the buffer.
 #[test]
 fn a_commit_response_is_served_while_polling_has_stopped_for_a_full_buffer() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("topic", 1, 1).unwrap();
     let (mut driver, _recorder, _) = driver(&cluster);
     driver.mailbox.open(driver.client.queue());
@@ -147,7 +147,7 @@ fn a_commit_response_is_served_while_polling_has_stopped_for_a_full_buffer() {
 /// The mock cluster stores no leader epoch with a commit, so the test supplies one.
 #[test]
 fn a_record_of_a_newer_leader_below_the_committed_offset_ends_the_run() {
-    let cluster = MockCluster::new(2).unwrap();
+    let cluster = crate::support::mock_cluster(2);
     cluster.create_topic("topic", 1, 2).unwrap();
     for leader in [1, 2] {
         cluster.partition_leader("topic", 0, Some(leader)).unwrap();
@@ -199,7 +199,7 @@ fn queued_unpolled(driver: &PollLoop, partitions: i32, at_least: usize) -> usize
 /// Log lines are inserted by a linear search, so many of them make a restart quadratic in the partitions.
 #[test]
 fn starting_a_partition_queues_few_log_lines() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("other", 200, 1).unwrap();
     let queued = queued_unpolled(&driver(&cluster).0, 200, 200);
     assert!(queued < 10 * 200, "{queued} events");
@@ -207,7 +207,7 @@ fn starting_a_partition_queues_few_log_lines() {
 
 #[test]
 fn small_records_are_prefetched_by_their_number() {
-    let cluster = MockCluster::new(1).unwrap();
+    let cluster = crate::support::mock_cluster(1);
     cluster.create_topic("other", 1, 1).unwrap();
     let mut config = ClientConfig::new();
     let producer: BaseProducer =
