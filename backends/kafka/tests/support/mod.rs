@@ -38,8 +38,7 @@ pub(crate) use site::{Events, Member, PATIENCE, Place, Site, Step, progress_in, 
 #[track_caller]
 pub(crate) fn broker() -> String {
     // Before a plain rdkafka client can enable OpenSSL's cleanup at exit; see docs/limits.md.
-    #[cfg(feature = "ssl")]
-    openssl_sys::init();
+    cluster::init_openssl();
     variable("PROCESSION_KAFKA").expect(
         "PROCESSION_KAFKA is not set; run `scripts/kafka run -- cargo test -p procession-kafka -- \
          --include-ignored`",
