@@ -78,7 +78,7 @@ pub(in crate::consumer::state) struct Changes {
     pub(in crate::consumer::state) changes_marks: bool,
     /// The owned partitions with an entry that has just expired, and that entry's member.
     pub(in crate::consumer::state) expired: Vec<(PartitionId, String)>,
-    /// All entries that have just expired with a running turn, whoever owns their partitions.
+    /// All entries that have just expired with a running turn, including those of other members' partitions.
     pub(in crate::consumer::state) expired_names: Vec<Name>,
 }
 
