@@ -37,6 +37,9 @@ mod manual {
     #[doc = include_str!("../docs/spool.md")]
     struct Spool;
 
+    #[doc = include_str!("../docs/half-messages.md")]
+    struct HalfMessages;
+
     #[doc = include_str!("../docs/failure.md")]
     struct Failures;
 
