@@ -2,30 +2,54 @@
 //!
 //! The records that share a key form a *group*. A consumer handles each group in order, through
 //! retries, crashes and rebalances, and runs different groups concurrently. Concurrency is limited
-//! by the number of active keys, not by the number of partitions. Records come from an embedded file
-//! log, from PostgreSQL or from a Kafka topic, on any async runtime.
+//! by the number of active keys, not by the number of partitions. Records come from a Kafka topic,
+//! from PostgreSQL or from an embedded file log, on any async runtime.
+//!
+//! With the feature `kafka`, this is the core of a service:
 //!
 //! ```no_run
-//! use procession::{FileLog, Record, Turn};
+//! # #[cfg(feature = "kafka")]
+//! # mod service {
+//! use procession::{BoxError, Failure, KafkaLog, Turn};
 //!
-//! # async fn bill(turn: Turn) -> Result<(), std::io::Error> { Ok(()) }
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # futures::executor::block_on(async {
-//! let log = FileLog::open("data/orders").await?;
+//! #[tokio::main]
+//! async fn main() -> Result<(), BoxError> {
+//!     let log = KafkaLog::connect("localhost:9092", "orders").await?;
+//!     let builder = log.subscribe_for_production("billing").await?; // the consumer group
+//!     builder.concurrency(256).run(bill).await?; // 256 keys at a time, on any number of partitions
+//!     Ok(())
+//! }
 //!
-//! let receipt = log.producer().send(Record::new("order-17", "paid")).await?;
-//! println!("synced at offset {}", receipt.offset);
-//!
-//! log.subscribe("billing")
-//!     .concurrency(256)
-//!     .run(|turn| async move { bill(turn).await })
-//!     .await?;
-//! # Ok(()) })
+//! async fn bill(turn: Turn) -> Result<(), Failure> {
+//!     let cents: u64 = String::from_utf8_lossy(turn.payload()).parse().map_err(Failure::permanent)?;
+//!     println!("{:?}: {cents}", turn.key());
+//!     Ok(())
+//! }
 //! # }
+//! # fn main() {}
 //! ```
 //!
 //! A [`Turn`] is one handler call. A *subscription* is a named reader with its own committed
 //! progress, like a Kafka consumer group. Its running consumers, the *members*, share the partitions.
+//!
+//! `subscribe_for_production` creates three topics beside the source. It retries a transient failure for ten
+//! minutes, cancels a turn after 25 s, and waits out an outage. A key that keeps failing is *parked*: its records
+//! wait in one of those topics until you redrive them. The manual's first page (`docs/tutorial.md`) adds a clean
+//! shutdown, a login and health checks.
+//!
+//! Without a broker, the same consumer reads a folder:
+//!
+//! ```no_run
+//! # #[cfg(feature = "file")]
+//! # async fn service() -> Result<(), procession::BoxError> {
+//! # async fn bill(turn: procession::Turn) -> Result<(), std::io::Error> { Ok(()) }
+//! use procession::{FileLog, Record};
+//!
+//! let log = FileLog::open("data/orders").await?;
+//! log.producer().send(Record::new("order-17", "950")).await?; // synced to disk
+//! log.subscribe_for_production("billing").await?.run(bill).await?;
+//! # Ok(()) }
+//! ```
 //!
 //! # Where to start
 //! | Task | See |
@@ -51,10 +75,12 @@
 //! Every item in the modules can also be imported from the crate root.
 //!
 //! # Guarantees
-//! - **Order.** A record starts only after the previous record of its group has finished.
-//! - **Independence.** A slow or failing group delays only itself, within the consumer's [`Budget`].
-//! - **No loss.** A record with a *synced* receipt survives a power cut. Committed progress never
-//!   includes an unfinished record.
+//! - **Order.** Within a partition, a record starts only after the previous record of its group has finished. A handler
+//!   that cannot be cancelled at a rebalance, as in a frozen process, can still run beside the new owner's.
+//! - **Independence.** A slow or failing group delays only itself, within the consumer's concurrency and [`Budget`].
+//!   If many fail together and open the [`CircuitBreaker`], healthy groups wait for its probes.
+//! - **No loss.** Committed progress never includes an unfinished record, although Kafka's retention can delete one.
+//!   A record with a *synced* receipt survives a power cut.
 //! - **At least once.** After a crash, only records whose progress was not durable run again. Make
 //!   handlers idempotent, with [`Turn::record_id`] and the record's `log_time` as the key, because a restored log
 //!   reuses ids.
