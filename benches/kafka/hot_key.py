@@ -2,7 +2,7 @@
 """Plots the healthy keys' delay against a hot key's backlog, beside Parallel Consumer.
 
 Builds both consumers, starts a broker (unless PROCESSION_KAFKA is set), measures, and writes
-benches/kafka/hot-key.csv and docs/hot-key.svg, or with --tenants noisy-tenant.csv and noisy-tenant.svg.
+benches/kafka/hot-key.csv and docs/hot-key.svg, or with --tenants benches/target/noisy-tenant.csv and .svg.
 Needs Linux, Rust, a JDK 17 or later, and Maven.
 """
 
@@ -32,7 +32,8 @@ LABEL_HEIGHT = 13
 
 @dataclass(frozen=True)
 class Figure:
-    name: str
+    data: Path
+    plot: Path
     title: str
     setup: str
     x_title: str
@@ -45,7 +46,8 @@ class Figure:
 
 
 HOT_KEY = Figure(
-    name="hot-key",
+    data=HERE / "hot-key.csv",
+    plot=ROOT / "docs" / "hot-key.svg",
     title="Delay of 1,000 healthy keys behind one hot key",
     setup="One Kafka partition. The hot key takes 1 ms per record. Lower is better.",
     x_title="Backlog of the hot key (records)",
@@ -58,7 +60,8 @@ HOT_KEY = Figure(
     cap_seconds=20,
 )
 NOISY_TENANT = Figure(
-    name="noisy-tenant",
+    data=HERE.parent / "target" / "noisy-tenant.csv",
+    plot=HERE.parent / "target" / "noisy-tenant.svg",
     title="Delay of 100 quiet tenants behind a noisy one",
     setup="One Kafka partition, 256 workers. Each noisy key has 5 records of 10 ms. Lower is better.",
     x_title="Backlog of the noisy tenant (records)",
@@ -96,7 +99,7 @@ def main() -> None:
     parser.add_argument("--plot-only", action="store_true", help="draw the existing data")
     args = parser.parse_args()
     figure = NOISY_TENANT if args.tenants else HOT_KEY
-    data, plot = HERE / f"{figure.name}.csv", ROOT / "docs" / f"{figure.name}.svg"
+    data, plot = figure.data, figure.plot
     try:
         if not args.plot_only:
             if not args.no_build:

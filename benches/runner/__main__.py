@@ -1,6 +1,6 @@
 """Builds and runs the benchmarks, and regenerates their tables and CSV file.
 
-The main cases (*) write benches/results.csv and benches/README.md. The last five cases write their own pages, and the
+The main cases (*) write benches/results.csv and benches/README.md. Those named *-plot write a plot, and the
 others only print their figures. A case is replaced as a whole, so that it never mixes runs.
 """
 
@@ -93,7 +93,7 @@ def run(args: argparse.Namespace) -> None:
             try:
                 if isinstance(case, Report):
                     stack.close()
-                    case.regenerate(origin)
+                    case.run(origin)
                     continue
                 measured = measure(case, settings, broker, origin)
             except (BenchmarkError, subprocess.CalledProcessError) as error:

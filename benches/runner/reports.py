@@ -1,4 +1,4 @@
-"""The cases that `scale` measures. They write their own tables or plots, and are not in results.csv."""
+"""The cases that `scale` measures. They print their own tables or write plots, and are not in results.csv."""
 
 import re
 import subprocess
@@ -15,33 +15,30 @@ SCALE = (str(ROOT / "scripts" / "kafka"), "run", "--", str(TARGET / "release" / 
 
 @dataclass(frozen=True)
 class Report:
-    # Also its marker in the page.
     name: str
     title: str
-    page: Path
     command: tuple[str, ...]
+    # The page that shows its plot, and says under a marker with its name when that was measured.
+    page: Path | None = None
 
-    def regenerate(self, origin: Origin) -> None:
-        """Replaces the marked part of the page with the origin and the tables that the command prints."""
+    def run(self, origin: Origin) -> None:
         marked = re.compile(rf"(?<=<!-- report: {self.name} -->\n).*?(?=<!-- end -->)", re.DOTALL)
-        if not marked.search(self.page.read_text(encoding="utf-8")):
+        if self.page and not marked.search(self.page.read_text(encoding="utf-8")):
             raise BenchmarkError(f"{self.page} has no marker for {self.name}")
-        run = subprocess.run(self.command, stdout=subprocess.PIPE, encoding="utf-8", check=False)
-        print(run.stdout, flush=True)
-        run.check_returncode()
-        tables = re.findall(r"(?:^\|.*\n)+", run.stdout, re.MULTILINE)
-        content = "\n".join(["", f"Measured {origin}, in one run.\n", *tables, ""])
-        page = marked.sub(lambda _: content, self.page.read_text(encoding="utf-8"), count=1)
-        self.page.write_text(page, encoding="utf-8")
+        subprocess.run(self.command, check=True)
+        if self.page:
+            content = f"\nMeasured {origin}, in one run.\n\n"
+            page = marked.sub(lambda _: content, self.page.read_text(encoding="utf-8"), count=1)
+            self.page.write_text(page, encoding="utf-8")
 
 
 def isolation(name: str, title: str, cases: str) -> Report:
-    return Report(name, title, BENCHES / "scale" / "README.md", (*SCALE, "isolation", *cases.split()))
+    return Report(name, title, (*SCALE, "isolation", *cases.split()))
 
 
 REPORTS = [
-    Report("hot-key-plot", "The delay behind a hot key", KAFKA / "README.md", PLOT),
-    Report("tenants-plot", "The delay behind a noisy tenant", KAFKA / "README.md", (*PLOT, "--tenants")),
+    Report("hot-key-plot", "The delay behind a hot key", PLOT, KAFKA / "README.md"),
+    Report("tenants-plot", "The delay behind a noisy tenant", (*PLOT, "--tenants")),
     isolation(
         "tenants", "Tenants and many lagging keys", "failing-keys busy-keys noisy-tenant many-tenants many-tenants-busy"
     ),
@@ -50,7 +47,7 @@ REPORTS = [
         "burst burst-interleaved burst-idle-partitions burst-one-partition hung-front hung-interleaved"
         " live lagging-equal lagging-different outage outage-kafka",
     ),
-    Report("scale", "Memory and cost as the workload grows", BENCHES / "scale" / "README.md", SCALE),
+    Report("scale", "Memory and cost as the workload grows", SCALE),
 ]
 
 
