@@ -13,14 +13,15 @@ use std::io;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use procession::{RecordId, Stored};
+use procession::{RecordId, Stored, Timestamp};
 use procession_sim::Simulation;
 
 /// The durable state: the balances, and the records already booked.
 #[derive(Default)]
 struct Books {
     balances: BTreeMap<String, u64>,
-    booked: BTreeSet<RecordId>,
+    /// A restored log reuses ids, so the log time is a part of the key.
+    booked: BTreeSet<(RecordId, Timestamp)>,
 }
 
 type Bank = Mutex<Books>;
@@ -55,7 +56,7 @@ fn main() -> ExitCode {
         let stored = turn.record();
         let Books { balances, booked } = &mut *lock(&bank);
         // One transaction: the effect, and the record's id.
-        if booked.insert(turn.record_id()) {
+        if booked.insert((turn.record_id(), stored.log_time)) {
             *balances.entry(group_of(stored)).or_default() += amount_of(stored);
         }
         Ok::<_, io::Error>(())
