@@ -162,6 +162,7 @@ fn gauges_show_each_kind_of_failure_and_are_reset_at_the_end() {
                 ("procession_groups state=parked", 1.0),
                 ("procession_groups_near_retry_limit", 1.0),
                 ("procession_retries", 2.0),
+                ("procession_groups_failures", 3.0),
                 ("procession_turns outcome=failed", 5.0),
                 ("messaging_process_duration_count error_type=transient", 3.0),
                 ("procession_records_parked", 2.0),

@@ -35,6 +35,7 @@ metrics! {
 
     TURNS: Counter, Count, "procession.turns", "Turns that ended, by outcome.";
     RETRIES: Counter, Count, "procession.retries", "Turns that were not the first attempt of their record.";
+    GROUP_FAILURES: Counter, Count, "procession.groups.failures", "Failed first attempts; those of one group in a row count once.";
     COMMITS: Counter, Count, "procession.commits", "Commits, by outcome.";
     ISOLATIONS: Counter, Count, "procession.isolations", "Times that a lagging group was isolated.";
     SKIPPED: Counter, Count, "procession.records.skipped", "Records that the failure policy dropped.";

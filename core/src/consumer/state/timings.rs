@@ -23,6 +23,8 @@ pub(crate) struct Timings {
     origin_unix: f64,
     dense: Vec<OpenTurn>,
     sparse: BTreeMap<u32, OpenTurn>,
+    /// The hash of the group in which a first attempt failed last.
+    last_failed: Option<u64>,
     measured: Measured,
 }
 
@@ -42,6 +44,7 @@ pub(crate) struct Measured {
     pub(crate) turns: Vec<(TurnEnd, Distribution)>,
     pub(crate) commits: Vec<(Option<ErrorKind>, Distribution)>,
     pub(crate) retries: u64,
+    pub(crate) group_failures: u64,
 }
 
 impl Timings {
@@ -52,6 +55,7 @@ impl Timings {
             origin_unix: unix_seconds(wall),
             dense: Vec::new(),
             sparse: BTreeMap::new(),
+            last_failed: None,
             measured: Measured::default(),
         }
     }
@@ -98,6 +102,11 @@ impl Timings {
         entry(&mut self.measured.turns, ended.end).add(now - open.started);
         let done = open.log_times.len().min(ended.verdict.terminal as usize);
         add_ages(&mut self.measured.end_to_end, &open.log_times[..done], self.origin_unix + now);
+    }
+
+    /// Failures of one group in a row count once, so that an alert cannot take one hot key for many.
+    pub(super) fn first_attempt_failed(&mut self, group: u64) {
+        self.measured.group_failures += u64::from(self.last_failed.replace(group) != Some(group));
     }
 
     pub(crate) fn committed(&mut self, took: Duration, error: Option<ErrorKind>) {

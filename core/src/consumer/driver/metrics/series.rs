@@ -79,6 +79,7 @@ impl Series {
 
     pub(super) fn add_measured(&self, measured: &Measured, updates: &mut Updates) {
         updates.increment(names::RETRIES, &self.shared, measured.retries);
+        updates.increment(names::GROUP_FAILURES, &self.shared, measured.group_failures);
         updates.record(names::QUEUE, &self.shared, &measured.queue);
         updates.record(names::END_TO_END, &self.shared, &measured.end_to_end);
         let (process, commit) = (

@@ -84,6 +84,10 @@ impl State {
         };
         if ended.end != TurnEnd::Done && turn.is_first && is_attempt() {
             self.no_success.first_attempt_failed(now);
+            #[cfg(feature = "metrics")]
+            if let Some(timings) = &mut self.timings {
+                timings.first_attempt_failed(turn.group_hash());
+            }
         }
         if self.dependency.has_breaker() {
             effects.wake_workers |= self.dependency.places(None).is_some();
