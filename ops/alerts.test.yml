@@ -126,9 +126,51 @@ tests:
       - series: 'procession_consumer_turns_failing{messaging_consumer_group_name="a"}'
         values: 0 1x9
     promql_expr_test:
-      - expr: count by (severity) (ALERTS{alertname="ProcessionTurnsFailing", alertstate="firing"})
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 1m
-        exp_samples: [{labels: '{severity="critical"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="ProcessionTurnsFailing", severity="warning"}', value: 1}
+          - {labels: '{alertname="ProcessionManyKeysAffected", severity="critical"}', value: 1}
+
+  - name: blocked partitions and open breakers of all replicas are one critical alert per namespace
+    interval: 30s
+    input_series:
+      - series: 'procession_partition_blocked{messaging_consumer_group_name="a", namespace="test", instance="1"}'
+        values: 1x4 0x20
+      - series: 'procession_partition_blocked{messaging_consumer_group_name="a", namespace="test", instance="2"}'
+        values: 1x4 0x20
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="a", namespace="shop", instance="3"}'
+        values: 1x24
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="a", namespace="shop", instance="4"}'
+        values: 1x24
+    promql_expr_test:
+      - expr: count by (namespace) (ALERTS{severity="critical", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{namespace="test"}', value: 1}, {labels: '{namespace="shop"}', value: 1}]
+      - expr: count by (namespace) (ALERTS{severity="critical", alertstate="firing"})
+        eval_time: 450s
+        exp_samples: [{labels: '{namespace="shop"}', value: 1}]
+
+  - name: a subscription without a ready member is critical, unless it is paused
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_live{messaging_consumer_group_name="joining"}'
+        values: 1x9
+      - series: 'procession_consumer_ready{messaging_consumer_group_name="joining"}'
+        values: 0x9
+      - series: 'procession_consumer_live{messaging_consumer_group_name="paused"}'
+        values: 1x9
+      - series: 'procession_consumer_ready{messaging_consumer_group_name="paused"}'
+        values: 0x9
+      - series: 'procession_consumer_paused{messaging_consumer_group_name="paused"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{severity="critical", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{severity="critical", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{messaging_consumer_group_name="joining"}', value: 1}]
 
   - name: failing commits fire after a minute
     interval: 30s

@@ -34,6 +34,7 @@ def install_prometheus() -> None:
     apt_install("prometheus", "prometheus")
 
 
+@pytest.mark.ci
 def test_the_alerts_pass_their_rule_tests() -> None:
     """They cover the alerts that take longer, or that the examples do not cause."""
     subprocess.run(["promtool", "test", "rules", OPS / "alerts.test.yml"], check=True)

@@ -5,5 +5,6 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod alerts;
 mod handlers;
 mod metrics;
