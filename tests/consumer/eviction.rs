@@ -189,6 +189,31 @@ fn a_log_that_may_compact_evicts_only_when_it_is_full_and_reports_a_replaced_rec
 }
 
 #[test]
+fn a_missing_record_is_skipped_only_if_compaction_was_turned_on_since_the_start() {
+    for compacts in [true, false] {
+        let (site, mut policy) = (Site::new(), CleanupPolicy::default());
+        policy.compacts = compacts;
+        let clock = site.world.clone();
+        let log = Hooked::new(site.log.clone()).with_changed_cleanup_policy(policy).on_read(
+            move |log, wants, max| {
+                let is_removed = clock.elapsed() > ms(10_000);
+                async move {
+                    let mut chunks = log.read(&wants, max).await?;
+                    for chunk in chunks.iter_mut().filter(|_| is_removed) {
+                        chunk.records.retain(|it| it.offset.get() != 3);
+                    }
+                    Ok(chunks)
+                }
+            },
+        );
+        let run = site.builder(log).until_end().run_local(async |turn: Turn| site.fail_once(&turn));
+        let result = site.world.block_on(run).map(|it| it.records_done).map_err(|it| it.kind());
+        assert_eq!(result, if compacts { Ok(STUCK as u64) } else { Err(ErrorKind::Trimmed) });
+        assert_eq!(site.count(|it| matches!(it, Warning::Skipped { .. })), usize::from(compacts));
+    }
+}
+
+#[test]
 fn a_restart_beside_stuck_keys_reads_few_finished_records() {
     for has_tenants in [false, true] {
         let (world, log, store) = (Virtual::new(), Metered::new(1), MemoryStore::new());

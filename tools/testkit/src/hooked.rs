@@ -1,7 +1,7 @@
 //! A log or an offset store whose calls a test can delay, fail or replace.
 
 use std::future::{poll_fn, ready};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ use procession_core::{
 pub struct Hooked<T> {
     pub inner: T,
     cleanup_policy: CleanupPolicy,
+    refreshed_policy: Arc<OnceLock<CleanupPolicy>>,
+    policy_after_refresh: Option<CleanupPolicy>,
     growth: Growth,
     before: Vec<(Call, Arc<Hook<(), ()>>)>,
     info: Option<Arc<InfoHook<T>>>,
@@ -64,6 +66,8 @@ impl<T: Shared> Hooked<T> {
         Self {
             inner,
             cleanup_policy,
+            refreshed_policy: Arc::default(),
+            policy_after_refresh: None,
             growth,
             before,
             info,
@@ -78,6 +82,11 @@ impl<T: Shared> Hooked<T> {
 
     pub fn with_cleanup_policy(self, cleanup_policy: CleanupPolicy) -> Self {
         Self { cleanup_policy, ..self }
+    }
+
+    /// The policy that the log reports once it has read its policy again.
+    pub fn with_changed_cleanup_policy(self, policy: CleanupPolicy) -> Self {
+        Self { policy_after_refresh: Some(policy), ..self }
     }
 
     pub fn with_growth(self, growth: Growth) -> Self {
@@ -173,7 +182,14 @@ impl<T: Log + Shared> Log for Hooked<T> {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.cleanup_policy
+        self.refreshed_policy.get().copied().unwrap_or(self.cleanup_policy)
+    }
+
+    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
+        if let Some(policy) = self.policy_after_refresh {
+            self.refreshed_policy.get_or_init(|| policy);
+        }
+        Ok(())
     }
 
     fn growth(&self) -> Growth {

@@ -242,7 +242,7 @@ pub(super) fn assemble(
         state,
         cluster,
         sender,
-        cleanup,
+        cleanup: Mutex::new(cleanup),
         source_check: SourceCheck::default(),
         partitioner_check,
         clients: Arc::clone(clients),

@@ -1,12 +1,13 @@
 //! [`KafkaLog`]: a topic as a [`Log`].
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, Growth, Log, LogInfo, LogUuid,
-    Offset, Partition, Position, Producer, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, ErrorKind, Growth, Log,
+    LogInfo, LogUuid, Offset, Partition, Position, Producer, Version, Want,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -16,8 +17,10 @@ use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
 use super::{growth, origins};
 use crate::append::Sender;
-use crate::cluster::{Clients, MetadataClient, name_hash, without_id};
+use crate::cluster::{Clients, MetadataClient, describe, name_hash, without_id};
 use crate::config::KafkaOptions;
+use crate::support::errors::{from_code, kind_of};
+use crate::support::{lock, spawn_blocking};
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
@@ -110,8 +113,8 @@ pub(super) struct Shared {
     /// The cluster id.
     pub(super) cluster: String,
     pub(super) sender: Sender,
-    /// As of connecting, or why the topic's properties could not be read.
-    pub(super) cleanup: Result<CleanupPolicy, Code>,
+    /// As of connecting or the last refresh, or why the topic's properties could not be read.
+    pub(super) cleanup: Mutex<Result<CleanupPolicy, Code>>,
     pub(super) source_check: SourceCheck,
     pub(super) partitioner_check: PartitionerCheck,
     pub(super) clients: Arc<Clients>,
@@ -162,6 +165,23 @@ impl KafkaLog {
         self.0.state.watermarks.ends(self.0.state.refresher(), Position::End).await
     }
 
+    /// Replaces the known policy with the topic's. Blocks.
+    fn read_cleanup_policy(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + self.options().connect_within;
+        let described = describe(self.metadata_client(), self.topic(), deadline);
+        let mut known = lock(&self.0.cleanup);
+        match described {
+            // The permission is optional, and some clusters never describe a topic.
+            Err(code) if known.is_ok() && kind_of(code) != ErrorKind::Denied => {
+                let operation = format!("read the cleanup policy of topic \"{}\"", self.topic());
+                return Err(from_code(operation, code));
+            }
+            described => *known = described.map(|topic| topic.cleanup_policy()),
+        }
+        drop(known);
+        Ok(())
+    }
+
     /// Whether a log is a topic of this cluster.
     pub(super) fn is_in_cluster(&self, info: &LogInfo) -> bool {
         info.uuid.as_u128() as u64 == name_hash(&self.0.cluster, &info.name)
@@ -175,7 +195,8 @@ impl Log for KafkaLog {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        let mut policy = self.0.cleanup.unwrap_or_else(|code| {
+        let cleanup = *lock(&self.0.cleanup);
+        let mut policy = cleanup.unwrap_or_else(|code| {
             if self.0.clients.is_first_unchecked_topic() {
                 tracing::warn!(
                     target: "procession::kafka",
@@ -186,9 +207,14 @@ impl Log for KafkaLog {
             }
             CleanupPolicy::default()
         });
-        policy.is_unknown = self.0.cleanup.is_err();
+        policy.is_unknown = cleanup.is_err();
         policy.limits_each_partition = policy.retain_bytes.is_some();
         policy
+    }
+
+    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
+        let log = self.clone();
+        spawn_blocking("read the cleanup policy", move || log.read_cleanup_policy()).await
     }
 
     fn as_any(&self) -> Option<&dyn std::any::Any> {

@@ -19,7 +19,10 @@ use std::time::{Duration, Instant};
 use futures::executor::block_on;
 use procession_core::{Offset, Partition};
 use procession_kafka::{KafkaLog, Protocol};
-use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
+use rdkafka::admin::{
+    AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
+    TopicReplication,
+};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::mocking::MockCluster;
@@ -117,6 +120,15 @@ impl Admin {
         };
         assert_eq!(created, [Ok(topic.to_owned())]);
         self.wait_for(topic, partitions as usize);
+    }
+
+    /// Replaces all properties of a topic.
+    pub(crate) async fn configure(&self, topic: &str, properties: &[(&str, &str)]) {
+        let config = AlterConfig::new(ResourceSpecifier::Topic(topic)).set("retention.ms", "-1");
+        let config =
+            properties.iter().fold(config, |config, (name, value)| config.set(name, value));
+        let altered = self.0.alter_configs([&config], &AdminOptions::new()).await.unwrap();
+        assert!(matches!(altered[..], [Ok(_)]), "{altered:?}");
     }
 
     pub(crate) async fn delete(&self, topic: &str) {

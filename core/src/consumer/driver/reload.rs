@@ -1,7 +1,5 @@
 //! Reads the payloads that the executor has evicted, and tells it which records the log will keep.
 
-use std::collections::HashMap;
-
 use futures::FutureExt;
 
 use super::catch_up::{empty_read, last_quarter_end};
@@ -10,26 +8,19 @@ use crate::ErrorKind;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::executor::Evictable;
-use crate::log::{CleanupPolicy, Want};
+use crate::log::{Chunk, CleanupPolicy, Want};
 use crate::membership::OutOfRange;
 use crate::runtime::yield_now;
 use crate::types::{Budget, Claim, Offset};
 
 pub(super) async fn reload_loop(engine: &Engine) {
-    // A log that cannot determine its policy logs a warning each time.
-    let mut policies = HashMap::new();
-    let mut policy_of = |claim: Claim| {
-        let log = engine.log(claim.partition);
-        *policies.entry(log.info().uuid).or_insert_with(|| log.cleanup_policy())
-    };
     run_jobs(engine, |jobs, _| {
         let (reads, questions): (Vec<_>, _) = engine.locked(|state| {
             (std::iter::from_fn(|| state.begin_reload()).collect(), state.take_horizon_questions())
         });
         for (claim, offset, max) in reads {
-            let policy = policy_of(claim);
             let job = async move {
-                reload(engine, claim, policy, offset, max).await;
+                reload(engine, claim, offset, max).await;
                 // A log that answers at once must not keep the driver's other loops from running.
                 yield_now().await;
                 engine.locked(|state| state.end_reload(claim));
@@ -37,17 +28,18 @@ pub(super) async fn reload_loop(engine: &Engine) {
             jobs.push(job.left_future());
         }
         for claim in questions {
-            jobs.push(find_horizon(engine, claim, policy_of(claim)).right_future());
+            jobs.push(find_horizon(engine, claim).right_future());
         }
     })
     .await;
 }
 
-async fn find_horizon(engine: &Engine, claim: Claim, policy: CleanupPolicy) {
+async fn find_horizon(engine: &Engine, claim: Claim) {
+    let log = engine.log(claim.partition);
+    let policy = log.cleanup_policy();
     let from = if policy.keeps_unfinished {
         Some(Offset::ZERO)
     } else {
-        let log = engine.log(claim.partition);
         let request = || last_quarter_end(engine, &*log, claim, policy).boxed();
         let warning = |error| Warning::CatchUpWaits { log: log.info().name.clone(), error };
         retry(engine, || !engine.is_cancelled(claim), warning, request).await.ok()
@@ -61,7 +53,7 @@ const fn may_compact(policy: CleanupPolicy) -> bool {
     policy.compacts || policy.is_unknown
 }
 
-async fn reload(engine: &Engine, claim: Claim, policy: CleanupPolicy, offset: Offset, max: Budget) {
+async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
     let (partition, log) = (claim.partition, engine.log(claim.partition));
     let wants = [Want { partition: partition.partition, from: offset, max }];
     let is_wanted = || {
@@ -69,18 +61,24 @@ async fn reload(engine: &Engine, claim: Claim, policy: CleanupPolicy, offset: Of
             && engine.locked(|state| state.reload_size(claim, offset).is_some())
     };
     let warning = |error| Warning::CatchUpWaits { log: log.info().name.clone(), error };
+    let has_record = |chunk: &Chunk| chunk.records.first().is_some_and(|it| it.offset == offset);
     let request = async || {
         let chunks = log.read(&wants, max).await?;
         // Only an answer that passes the offset shows that its record is gone.
         let chunk = chunks.into_iter().find(|chunk| offset < chunk.next);
-        chunk.ok_or_else(|| empty_read(engine).in_partition(partition))
+        let chunk = chunk.ok_or_else(|| empty_read(engine).in_partition(partition))?;
+        if !has_record(&chunk) && !may_compact(log.cleanup_policy()) {
+            // Compaction may have been turned on since the log was opened.
+            log.refresh_cleanup_policy().await?;
+        }
+        Ok(chunk)
     };
     let read = retry(engine, is_wanted, warning, || request().boxed()).await;
     let now = engine.runtime.now();
     // The read succeeded without this record, so compaction has replaced it. A restart would skip it too.
-    let is_replaced = read.is_ok() && may_compact(policy);
+    let is_replaced = read.is_ok() && may_compact(log.cleanup_policy());
     let error = match read {
-        Ok(mut chunk) if chunk.records.first().is_some_and(|first| first.offset == offset) => {
+        Ok(mut chunk) if has_record(&chunk) => {
             engine.config.rekey(&mut chunk.records);
             return engine.update(|state, effects| state.reloaded(claim, chunk, now, effects));
         }

@@ -243,6 +243,10 @@ impl Log for SharedLog {
         self.host.view().welcome.cleanup
     }
 
+    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         self.route(batch, |log, batch| {
             log.handles.appender.append_with(batch, OnDrop::Keep, Parker::unpark)

@@ -11,7 +11,7 @@ use crate::api::log::KafkaLog;
 use crate::cluster::{TopicConfig, describe, sleep_before_retry};
 use crate::native::denied_operations;
 use crate::support::errors::{error, from_code, kind_of};
-use crate::support::spawn_blocking;
+use crate::support::{lock, spawn_blocking};
 
 pub(super) struct Facts {
     pub(super) partitions: NonZeroU32,
@@ -42,7 +42,7 @@ impl Facts {
 
 /// Why the topic's properties cannot be read, if they cannot.
 pub(super) fn why_unchecked(log: &KafkaLog) -> Option<Code> {
-    log.0.cleanup.err().filter(|code| kind_of(*code) != ErrorKind::Timeout)
+    lock(&log.0.cleanup).err().filter(|code| kind_of(*code) != ErrorKind::Timeout)
 }
 
 fn config(log: &KafkaLog) -> Result<TopicConfig, Code> {

@@ -1,11 +1,12 @@
 //! Retention, compaction or truncation removes records while a group is isolated.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::executor::block_on;
 use procession_core::{
     Budget, Commit, Committed, Epoch, ErrorKind, Headers, Key, Log, Offset, OffsetStore,
-    OutOfRange, Partition, Record, Timestamp, Want, Warning,
+    OutOfRange, Partition, Record, Retry, Timestamp, Want, Warning,
 };
 
 use super::handoff::left_isolated;
@@ -109,6 +110,36 @@ fn compaction_of_the_backlog_leaves_the_newest_record_and_repeats_nothing() {
     topic.catch_up(&member);
     member.leave();
     topic.assert_complete();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn compaction_that_is_turned_on_under_evicted_records_does_not_stop_the_consumer() {
+    let segments = ("segment.ms", "1800000");
+    let topic = Topic::new("now-compacted", 1, &[segments]);
+    let stuck = || (0..200).map(|n| format!("hot{n}"));
+    topic.append_as(0, stuck(), |key| Record::new(key, vec![7; 16 << 10]));
+    topic.append(0, cold(1));
+    topic.is_down.store(true, Ordering::SeqCst);
+    let retry = Retry::unlimited().initial(Duration::from_secs(1)).max(Duration::from_secs(2));
+    let member = topic.run(topic.builder().budget(Budget::new(100_000, 1 << 20)).retry(retry));
+    // The budget holds a third of the stuck records, so the others have been evicted by then.
+    topic.wait_for_cold(&member, 1);
+
+    topic.append(0, stuck());
+    topic.append_as(0, ["roll".to_owned()], stamped(40));
+    let compact = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), segments];
+    block_on(Admin::new(&broker()).configure(&topic.site.topic, &compact));
+    let is_skip = |warning: &Warning| matches!(warning, Warning::Skipped { .. });
+    member.wait("a replaced record", |_| topic.state().warnings.iter().any(is_skip));
+    assert!(topic.log.cleanup_policy().compacts);
+    topic.is_down.store(false, Ordering::SeqCst);
+    topic.catch_up(&member);
+    member.leave();
+    let state = topic.state();
+    for (group, sent) in &state.sent {
+        assert_eq!(state.done[group].last(), sent.last(), "{group:?}");
+    }
 }
 
 /// The commit is moved to a topic that is shorter, as a log is after an unclean leader election.

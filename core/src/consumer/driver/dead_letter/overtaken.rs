@@ -24,6 +24,7 @@ pub(super) async fn is_any_overtaken(
         return Ok(false);
     };
     let log = &*engine.log(id);
+    log.refresh_cleanup_policy().await?;
     if next.get() - from.get() > OFFSETS_MAX
         || log.cleanup_policy().compacts
         || from < end_of(log, id.partition, Position::Earliest).await?
