@@ -14,6 +14,7 @@ mod backends;
 mod claim_cost;
 mod coming_back;
 mod crashes;
+mod errors;
 mod expiry;
 mod expiry_races;
 mod file_replays;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::by_error;
 use super::control::{ControlRecord, Target};
 use super::expiry::is_release;
 use super::heads::{Head, Heads};
@@ -97,6 +98,8 @@ pub struct Letters {
     subscription: Option<Subscription>,
     /// Set by [`Self::of_tenant`].
     tenant: Option<GroupKey>,
+    /// Set by [`Self::with_error`].
+    error_text: Option<Arc<str>>,
 }
 
 #[derive(Clone)]
@@ -189,7 +192,8 @@ impl Letters {
     /// Creates a handle for this dead-letter or park log. Performs no I/O.
     pub fn new(log: impl Log + 'static) -> Self {
         let renames = Renames::default();
-        Self { log: renames.apply_to(Arc::new(log)), renames, subscription: None, tenant: None }
+        let log = renames.apply_to(Arc::new(log));
+        Self { log, renames, subscription: None, tenant: None, error_text: None }
     }
 
     /// Creates a handle that has the tenant function of a consumer.
@@ -226,6 +230,36 @@ impl Letters {
         Self { tenant: Some(tenant.into()), ..self.clone() }
     }
 
+    /// A view in which lists, keys and commands for all groups cover only the groups whose error contains `text`. It
+    /// can be combined with [`of_tenant`](Self::of_tenant). Performs no I/O.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(letters: Letters) -> Result<(), Error> {
+    /// let rejected = letters.with_error("answered 422");
+    /// println!("redriving {} keys", rejected.list().await?.len());
+    /// rejected.redrive_all().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A group's error is that of its [first letter](GroupLetters::head), and a redrive that fails again does not change
+    /// it. The comparison is case-sensitive. A key is selected with all its letters, in every partition. A command reads
+    /// the log as one list does, however many groups it selects.
+    ///
+    /// # Errors
+    /// The view's methods write nothing and fail with:
+    /// - [`NotFound`](ErrorKind::NotFound) for a command, if no group has such an error. Lists are empty.
+    /// - [`Config`](ErrorKind::Config) if `text` is empty or only white space.
+    #[must_use]
+    pub fn with_error(&self, text: &str) -> Self {
+        Self { error_text: Some(text.into()), ..self.clone() }
+    }
+
+    /// Whether it covers only some groups.
+    const fn is_view(&self) -> bool {
+        self.tenant.is_some() || self.error_text.is_some()
+    }
+
     /// Lists the groups with unfinished letters, sorted by origin and then by position.
     ///
     /// Memory use grows with the number of groups, plus a few bytes for each letter.
@@ -233,6 +267,10 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
+        if self.error_text.as_ref().is_some_and(|text| text.trim().is_empty()) {
+            let hint = "the error text is empty, so it would select every key; give a part of a listed error";
+            return Err(self.error(ErrorKind::Config).with_hint(hint));
+        }
         let (mut groups, mut functions) = (Vec::new(), TenantFunctions::default());
         let mut sources = Sources::default();
         for (partition, end) in self.ends().await? {
@@ -274,7 +312,11 @@ impl Letters {
             entry.source_name = sources.name(&entry.origin);
         }
         functions.settle();
-        self.select_tenant(groups, &functions)
+        let groups = self.select_tenant(groups, &functions)?;
+        Ok(match &self.error_text {
+            Some(text) => by_error::select(groups, text),
+            None => groups,
+        })
     }
 
     /// Sets the tenant of each group, and keeps the groups of this view.
@@ -361,7 +403,7 @@ impl Letters {
             })
             .await?;
         }
-        if self.tenant.is_some() {
+        if self.is_view() {
             let groups: BTreeSet<_> =
                 self.list().await?.into_iter().map(|it| (it.origin, it.group)).collect();
             found.retain(|(_, it)| {
@@ -532,7 +574,7 @@ impl Letters {
             let control = control(Target::Group(group), None).write(&origin);
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
-        if self.tenant.is_some() {
+        if self.is_view() {
             let mut entries = self.list().await?;
             entries.retain(|entry| entry.group == group);
             if entries.is_empty() {
@@ -570,13 +612,10 @@ impl Letters {
         &self,
         control: fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
-        if let Some(tenant) = &self.tenant {
+        if self.is_view() {
             let entries = self.list().await?;
             if entries.is_empty() {
-                let tenant = wording::tenant(tenant);
-                let hint =
-                    format!("tenant \"{tenant}\" has no unfinished dead letters; check its name");
-                return Err(self.error(ErrorKind::NotFound).with_hint(hint));
+                return Err(self.empty_view());
             }
             return self.command_each(entries, control).await;
         }
@@ -795,8 +834,25 @@ impl Letters {
         )
     }
 
+    fn empty_view(&self) -> Error {
+        let whose = match &self.tenant {
+            Some(tenant) => format!("tenant \"{}\"", wording::tenant(tenant)),
+            None => "the log".to_owned(),
+        };
+        self.error(ErrorKind::NotFound).with_hint(match &self.error_text {
+            Some(text) => {
+                format!("{whose} has no key whose error contains {text:?}; list the errors")
+            }
+            None => format!("{whose} has no unfinished dead letters; check its name"),
+        })
+    }
+
     fn not_found(&self, group: Option<GroupKey>) -> Error {
-        let hint = "the key has no unfinished dead letters; list the log to see which keys do";
+        let with = self.error_text.as_ref().map(|text| format!(" with the error {text:?}"));
+        let hint = format!(
+            "the key has no unfinished dead letters{}; list the log to see which keys do",
+            with.unwrap_or_default()
+        );
         group.into_iter().fold(self.error(ErrorKind::NotFound).with_hint(hint), Error::in_group)
     }
 

@@ -17,10 +17,11 @@
 //! - `passed`: held groups beyond whose records another client has committed.
 //! - `tenants`: the tenant that is stored with each letter.
 //! - `expiry`: what retention may remove.
-//! - `admin`, `heads`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
+//! - `admin`, `by_error`, `heads`, `redrivable`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
 mod batcher;
+mod by_error;
 mod control;
 mod encoding;
 mod expiry;
