@@ -318,3 +318,36 @@ fn keys_that_wait_for_reasons_of_their_own_are_no_stall() {
         assert_eq!(handle.health().problems, []);
     });
 }
+
+#[test]
+fn keys_count_as_retrying_until_they_succeed_or_reach_the_policy() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &["blocked", "parked", "ok", "old", "recovers"]);
+    let builder = failing(&world, &log).retry(Retry::unlimited());
+    let handler = async |turn: Turn| match turn.group().unwrap().as_str().unwrap() {
+        "old" => Err(long_back_off()),
+        "recovers" | "parked" if turn.attempt() == 1 => {
+            Err(Failure::transient("busy").retry_after(ms(5_000)))
+        }
+        key if key.starts_with("new") => {
+            Err(Failure::transient("answered 500").retry_after(ms(60_000)))
+        }
+        _ => by_key(turn).await,
+    };
+    run_during(&world, builder, handler, async |handle: &Handle| {
+        world.sleep(ms(1_000)).await;
+        assert_eq!(handle.status().await.groups.retrying, 3);
+        world.sleep(ms(9_000)).await;
+        let status = handle.status().await;
+        assert_eq!((status.groups.blocked, status.groups.parked), (1, 1));
+        assert_eq!((status.groups.retrying, keys(&status.retrying)), (1, vec!["old".to_owned()]));
+
+        fill(log.clone(), (0..30).map(|n| (format!("new{n}"), String::new()))).await;
+        world.sleep(ms(1_000)).await;
+        let status = handle.status().await;
+        assert_eq!((status.groups.retrying, status.retrying.len()), (31, 10));
+        for group in &status.retrying {
+            assert!(group.last_error.as_ref().unwrap().ends_with("answered 500"), "{group}");
+        }
+    });
+}

@@ -67,6 +67,9 @@ pub struct Status {
     pub most_backlogged: Vec<GroupStatus>,
     /// Up to ten groups with the oldest unfinished records. These hold back the committed offsets.
     pub oldest: Vec<GroupStatus>,
+    /// Up to ten of the [retrying](GroupCounts::retrying) groups, with their errors: those that failed last, newest
+    /// first. Above 128 in a partition, they are found from a sample.
+    pub retrying: Vec<GroupStatus>,
     /// Up to ten of the groups that wait for [`Handle::retry_blocked`](crate::Handle::retry_blocked).
     pub blocked: Vec<GroupStatus>,
     /// Up to ten of the groups that wait [at a barrier](GroupCondition::AtBarrier).
@@ -131,6 +134,9 @@ pub struct GroupCounts {
     pub parked: usize,
     /// [Isolated](crate::ConsumerBuilder::isolated_groups_max). They also count in one of the other states.
     pub isolated: usize,
+    /// Whose head has failed, and waits for its next attempt or runs it. They also count as waiting, ready or running.
+    /// Groups that a pause or the circuit breaker defers are not counted. It can be up to two seconds behind.
+    pub retrying: usize,
     /// Whose head has used three quarters of its attempts.
     pub near_retry_limit: usize,
 }

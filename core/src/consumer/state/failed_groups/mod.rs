@@ -5,6 +5,7 @@ mod waiting;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,8 @@ const CHECK_GAP_MAX: Duration = Duration::from_secs(2);
 
 /// The most that is kept of the error of a waiting group.
 const ERROR_BYTES_MAX: usize = 256;
+/// The most retrying groups of a partition that are compared to find those that failed last.
+const RETRYING_SAMPLE: usize = 128;
 
 #[derive(Default)]
 pub(super) struct FailedGroups {
@@ -34,6 +37,7 @@ pub(super) struct FailedGroups {
     next_check: Option<Instant>,
     /// Groups that fail with the same text in a row share it.
     last_error: Arc<str>,
+    failures: u64,
 }
 
 /// Whether to check the partitions that have waiting groups.
@@ -77,8 +81,34 @@ impl FailedGroups {
             self.last_error = error.into();
         }
         if let Some(groups) = self.waiting.get_mut(&scope.partition) {
-            groups.set_failure(&scope.key, Arc::clone(&self.last_error), near_retry_limit);
+            let number = NonZeroU64::MIN.saturating_add(self.failures);
+            self.failures += 1;
+            groups.set_failure(&scope.key, number, Arc::clone(&self.last_error), near_retry_limit);
         }
+    }
+
+    /// The failure policy has taken the group's record.
+    pub(super) fn stop_retrying(&mut self, scope: &Scope) {
+        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
+            groups.stop_retrying(&scope.key);
+        }
+    }
+
+    /// The number of groups whose head has failed, and waits for its next attempt or runs it.
+    pub(super) fn retrying(&self) -> usize {
+        self.waiting.values().map(WaitingGroups::retrying_count).sum()
+    }
+
+    /// Up to `max` of those groups, the one that failed last first.
+    pub(super) fn newest_retrying(&self, max: usize) -> Vec<Scope> {
+        let mut sample = Vec::new();
+        for (partition, groups) in &self.waiting {
+            let some = groups.retrying().take(RETRYING_SAMPLE);
+            sample.extend(some.map(|(number, key)| (number, *partition, key)));
+        }
+        sample.sort_unstable_by_key(|(number, ..)| Reverse(*number));
+        let newest = sample.into_iter().take(max);
+        newest.map(|(_, partition, key)| Scope { partition, key: key.clone() }).collect()
     }
 
     /// The last failure of the group's record at `head`.

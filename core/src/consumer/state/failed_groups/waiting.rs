@@ -1,6 +1,7 @@
 //! Counts the records that wait behind failed records, without rescanning their groups.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use crate::executor::{Explain, GroupState};
@@ -27,6 +28,7 @@ pub(super) struct WaitingGroups {
     all_stale: bool,
     records: u64,
     near_retry_limit: usize,
+    retrying: usize,
     held_back: bool,
     /// How many groups there were when the progress was reported as full.
     full_with: Option<usize>,
@@ -39,28 +41,59 @@ struct Group {
     stale: bool,
     near_retry_limit: bool,
     error: Option<Arc<str>>,
+    /// The number of its last failure among those of all groups, while that record is being retried.
+    retrying: Option<NonZeroU64>,
 }
 
 impl WaitingGroups {
     /// The record at `failed` has failed, and stays in its group.
     pub(super) fn insert(&mut self, key: Key, failed: Offset) {
-        let group =
-            Group { failed, records: 0, stale: false, near_retry_limit: false, error: None };
+        let group = Group {
+            failed,
+            records: 0,
+            stale: false,
+            near_retry_limit: false,
+            error: None,
+            retrying: None,
+        };
         // The key outlives the record until the next refresh, so it must not share its buffer.
         let group = self.groups.entry(key.as_ref().map(GroupKey::detached)).or_insert(group);
         if std::mem::replace(&mut group.failed, failed) != failed {
             self.near_retry_limit -= usize::from(std::mem::take(&mut group.near_retry_limit));
             group.error = None;
         }
+        self.retrying -= usize::from(group.retrying.take().is_some());
         self.touch(&key);
     }
 
-    /// Notes why the record of a waiting group has failed.
-    pub(super) fn set_failure(&mut self, key: &Key, error: Arc<str>, near_retry_limit: bool) {
+    /// Notes why the record of a waiting group has failed. A later failure has a higher `number`.
+    pub(super) fn set_failure(
+        &mut self,
+        key: &Key,
+        number: NonZeroU64,
+        error: Arc<str>,
+        near_retry_limit: bool,
+    ) {
         let Some(group) = self.groups.get_mut(key) else { return };
+        self.retrying += usize::from(group.retrying.replace(number).is_none());
         self.near_retry_limit += usize::from(near_retry_limit);
         self.near_retry_limit -= usize::from(group.near_retry_limit);
         (group.error, group.near_retry_limit) = (Some(error), near_retry_limit);
+    }
+
+    pub(super) fn stop_retrying(&mut self, key: &Key) {
+        let number = self.groups.get_mut(key).and_then(|group| group.retrying.take());
+        self.retrying -= usize::from(number.is_some());
+    }
+
+    pub(super) const fn retrying_count(&self) -> usize {
+        self.retrying
+    }
+
+    /// The retrying groups, each with the number of its last failure.
+    pub(super) fn retrying(&self) -> impl Iterator<Item = (NonZeroU64, &Key)> {
+        let all = self.groups.iter().filter_map(|(key, group)| Some((group.retrying?, key)));
+        all.take(self.retrying)
     }
 
     pub(super) fn error(&self, key: &Key, head: Offset) -> Option<&str> {
@@ -75,6 +108,7 @@ impl WaitingGroups {
         let Some(group) = self.groups.remove(key) else { return };
         self.records -= u64::from(group.records);
         self.near_retry_limit -= usize::from(group.near_retry_limit);
+        self.retrying -= usize::from(group.retrying.is_some());
     }
 
     /// Marks the group stale, if it is waiting.
@@ -107,6 +141,7 @@ impl WaitingGroups {
             self.records -= u64::from(group.records);
             let Some(now) = explain(key).filter(|now| now.head <= group.failed) else {
                 self.near_retry_limit -= usize::from(group.near_retry_limit);
+                self.retrying -= usize::from(group.retrying.is_some());
                 return false;
             };
             group.records = now.records.try_into().unwrap_or(u32::MAX);

@@ -28,6 +28,7 @@ impl State {
         if action == Action::Block {
             self.add_failed(scope.clone(), offset, &cause.error, false);
         }
+        self.failed_groups.stop_retrying(&scope);
         if !owned {
             // The new owner runs the record again.
             return verdict;

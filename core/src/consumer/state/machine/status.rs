@@ -103,6 +103,7 @@ impl State {
             at_barrier: self.waits.count(Wait::Barrier),
             parked: owned.iter().map(|partition| self.dead_letters.counts(*partition).1).sum(),
             isolated: partitions.iter().map(|partition| partition.isolated).sum(),
+            retrying: self.failed_groups.retrying(),
             near_retry_limit: self.failed_groups.near_retry_limit(),
         };
         let usage = Usage {
@@ -132,6 +133,9 @@ impl State {
         slowest.retain(|group| {
             matches!(group.state, GroupCondition::Running | GroupCondition::SharingCall)
         });
+        let mut retrying = describe(self.failed_groups.newest_retrying(TOP_GROUPS));
+        // A group whose retry has succeeded is noticed only by the next check.
+        retrying.retain(|group| group.last_error.is_some());
         Status {
             subscription: self.config.subscription.to_string(),
             member: self.config.member().to_owned(),
@@ -159,6 +163,7 @@ impl State {
             workers: self.leases.status(now.0),
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest.into_iter().chain(awaited).collect()),
+            retrying,
             blocked: describe(self.waits.blocked().take(TOP_GROUPS).cloned().collect()),
             at_barrier: describe(self.barriers.waiters().take(TOP_GROUPS).map(|it| it.0).collect()),
             handed_over: describe(self.handed_over_scopes(now.0).take(TOP_GROUPS).collect()),
