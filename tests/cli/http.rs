@@ -5,6 +5,7 @@ mod config;
 mod handovers;
 mod open_files;
 mod options;
+mod outside;
 mod released;
 mod requests;
 mod responses;
@@ -18,6 +19,8 @@ use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+#[cfg(any(feature = "kafka", feature = "postgres"))]
+pub(crate) use self::outside::check_actions_from_outside;
 use self::server::Server;
 use crate::support::{Ended, Folder, wait_until};
 

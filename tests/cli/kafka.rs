@@ -131,3 +131,19 @@ fn a_command_that_ignores_sigterm_ends_before_its_successor_starts() {
     assert_eq!(second.line(), "alone");
     first.wait().fails(&["will run again: 1"]);
 }
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn parked_keys_are_selected_by_their_error() {
+    let brokers = variable("PROCESSION_KAFKA");
+    let [log, park] =
+        ["errors", "errors-parked"].map(|name| format!("kafka://{brokers}/{}", topic(name)));
+    crate::letters::errors::check_selection_by_error(&log, &park);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_pause_of_a_sidecar_outside_its_group_has_the_right_exit_code() {
+    let log = format!("kafka://{}/{}", variable("PROCESSION_KAFKA"), topic("outside"));
+    crate::http::check_actions_from_outside(&Folder::new(), &log);
+}

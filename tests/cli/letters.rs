@@ -1,5 +1,6 @@
 //! The `procession` CLI: its output, its effect on the next run, and its errors.
 
+pub(crate) mod errors;
 mod refusals;
 mod selections;
 
@@ -166,8 +167,8 @@ fn list_names_every_group_of_its_kind_and_sums_up() {
     let lines: Vec<&str> = list.lines().collect();
     assert!(lines[0].starts_with("KEY  KIND    RECORDS  SUBSCRIPTION  PARTITION  OFFSET"));
     let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(words(lines[1])[..7], ["b", "parked", "3", "archive", "0", "1", "1"]);
-    assert_eq!(words(lines[2])[..7], ["a", "parked", "2", "archive", "0", "2", "1"]);
+    assert_eq!(words(lines[1])[..7], ["a", "parked", "2", "archive", "0", "2", "1"]);
+    assert_eq!(words(lines[2])[..7], ["b", "parked", "3", "archive", "0", "1", "1"]);
     assert!(lines[1].ends_with(" s  permanent failure: no such case"), "{list}");
     assert_eq!(lines[3..], ["5 records in 2 keys"]);
     let dead = archive.ask("dead list");
@@ -175,13 +176,13 @@ fn list_names_every_group_of_its_kind_and_sums_up() {
 }
 
 #[test]
-fn a_narrow_terminal_cuts_the_error_and_nothing_else() {
+fn a_narrow_terminal_gets_the_whole_error_below_its_key() {
     let archive = Archive::with_letters();
     let mut command = procession("parked list", &archive.letters());
     command.env("COLUMNS", "95");
     let output = run(command, "");
-    let cut: Vec<&str> = output.out.lines().filter(|line| line.ends_with('…')).collect();
-    assert!(cut.len() == 2 && cut.iter().all(|line| line.chars().count() == 95), "{}", output.out);
+    let whole = output.out.matches(" s\n    permanent failure: no such case\n").count();
+    assert!(whole == 2 && output.out.lines().all(|line| line.len() <= 95), "{}", output.out);
     assert!(output.out.ends_with("\n5 records in 2 keys\n"), "{}", output.out);
 }
 
@@ -368,7 +369,7 @@ fn groups_without_text_or_without_a_key_can_be_named() {
     assert!(archive.run(false).is_empty());
     let list = archive.ask("parked list");
     let names: Vec<_> = list.lines().skip(1).map(|line| line.split("  ").next().unwrap()).collect();
-    assert_eq!(names[..4], ["hex:00ff", "hex:6865783a30306666", "(no key)", "hex:"]);
+    assert_eq!(names[..4], ["hex:", "(no key)", "hex:6865783a30306666", "hex:00ff"]);
     let payloads = |words: &str| {
         let shown = archive.json(words);
         shown.iter().map(|letter| letter["payload"].to_string()).collect::<Vec<_>>()

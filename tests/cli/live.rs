@@ -1,5 +1,6 @@
 //! `procession admin`, against real admin servers and servers with fixed answers.
 
+mod errors;
 mod keys;
 mod tenants;
 
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Folder, wait_until};
 
-/// A member in which the payload `hang` never finishes, and `bad` fails until it is fixed.
+/// A member in which the payload `hang` never finishes, and `bad` and `status CODE` fail until it is fixed.
 struct Replica {
     handle: Handle,
     server: AdminServer,
@@ -43,6 +44,14 @@ impl Replica {
                     futures::future::pending::<()>().await;
                 } else if turn.payload().starts_with(b"bad") && !may_pass.load(Ordering::SeqCst) {
                     return Err(Failure::permanent("cannot bill \x1b[2J"));
+                } else if let Some(code) = turn.payload().strip_prefix(b"status ")
+                    && !may_pass.load(Ordering::SeqCst)
+                {
+                    let error = format!("answered {}", String::from_utf8_lossy(code));
+                    return Err(match code.starts_with(b"5") {
+                        true => Failure::transient(error).retry_after(Duration::from_secs(600)),
+                        false => Failure::permanent(error),
+                    });
                 }
                 finished.lock().unwrap().push(turn.offset().get());
                 Ok(())
@@ -180,6 +189,30 @@ fn the_last_hour_is_replayed_after_a_dry_run_and_a_partition_that_stays_is_named
     let idle = Replica::start(&log, "web-2");
     let ended = folder.run(&idle.admin("seek --to earliest --execute"));
     ended.fails(&["partition 0 of log", "orders\" was not moved"]);
+}
+
+#[test]
+fn a_replay_keeps_the_unfinished_records_that_a_plain_seek_would_drop() {
+    let (folder, log) = with_records(&[("a", "bad"), ("a", "2"), ("b", "3"), ("b", "4")]);
+    let replica = Replica::start(&log, "web-1");
+    replica.wait_for(&[2, 3]);
+    wait_until(|| replica.handle.counts().groups_blocked == 1);
+    let plain = folder.run(&replica.admin("seek --to 3"));
+    assert!(plain.err.contains("unfinished") && plain.out.contains("forward 3"), "{plain:?}");
+    let replay = folder.run(&replica.admin("seek --to 3 --replay"));
+    assert!(replay.err.is_empty() && replay.out.contains("3 before the target"), "{replay:?}");
+    assert!(replay.out.ends_with("seek --to 3 --replay --execute\n"), "{replay:?}");
+    let fields = "executed partitions/0/to partitions/0/target";
+    assert_eq!(folder.fields(&replica.admin("seek --to 3 --replay"), fields), json!([false, 0, 3]));
+    assert_eq!(*replica.done.lock().unwrap(), [2, 3]);
+
+    replica.is_fixed.store(true, Ordering::SeqCst);
+    let moved = paste(&folder, &plain.out, "to replay without dropping records, run: ");
+    assert!(moved.contains("moved 1 of 1 partitions"), "{moved}");
+    wait_until(|| replica.done.lock().unwrap().len() == 6);
+    let mut done = replica.done.lock().unwrap().clone();
+    done.sort_unstable();
+    assert_eq!(done, [0, 1, 2, 2, 3, 3]);
 }
 
 #[test]

@@ -60,3 +60,19 @@ fn a_refused_url_is_not_repeated() {
         assert!(ended.code != Some(0) && !ended.err.contains("secret"), "{ended:?}");
     }
 }
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn parked_keys_are_selected_by_their_error() {
+    let (server, id) = (std::env::var("PROCESSION_POSTGRES").unwrap(), fastrand::u64(..));
+    let [log, park] = ["orders", "parked"].map(|name| format!("{server}?log={name}-{id}"));
+    crate::letters::errors::check_selection_by_error(&log, &park);
+}
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn a_pause_of_a_sidecar_outside_its_subscription_has_the_right_exit_code() {
+    let server = std::env::var("PROCESSION_POSTGRES").unwrap();
+    let log = format!("{server}?log=outside-{}", fastrand::u64(..));
+    crate::http::check_actions_from_outside(&Folder::new(), &log);
+}

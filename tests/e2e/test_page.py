@@ -509,3 +509,73 @@ def test_a_key_that_is_handed_over_names_the_member_that_runs_it(run: Run, brows
     (run.folder / "go").touch()
     browser.wait_for_text(STATE, "idle")
     assert old.wait() == 0 and not new.lines(), "expected the record to run once"
+
+
+def consume_with_page(run: Run, browser: Browser, config: str, script: str, *options: str) -> Process:
+    (run.folder / "page.toml").write_text(config)
+    command = [run.binary, "consume", "orders", "--subscription=s", "--config=page.toml", "--exec", script]
+    consumer = run.start([*command, *options, f"--admin=127.0.0.1:{run.port}"], PROCESSION_ADMIN_TOKEN=TOKEN)
+    wait_until(lambda: "admin: " in consumer.errors(), "the admin server")
+    browser.post("/url", {"url": f"http://127.0.0.1:{run.port}/"})
+    return consumer
+
+
+def send_keys(run: Run, prefix: str, keys: int, code: int) -> None:
+    """The script `exit $(tr -dc 0-9)` fails these records with the code."""
+    names = [f"{prefix}-{chr(97 + number // 26)}{chr(97 + number % 26)}" for number in range(keys)]
+    run.cli("send", "orders", "--key", "order", given="order,code\n" + "".join(f"{it},{code}\n" for it in names))
+
+
+def test_retrying_keys_are_counted_with_their_error(run: Run, browser: Browser) -> None:
+    send_keys(run, "healthy", 24, 0)
+    send_keys(run, "failing", 12, 75)
+    consume_with_page(run, browser, 'retry_for = "1h"', "exit $(tr -dc 0-9)")
+    browser.wait_for_text("//*[@id='tiles']/div[small='Stuck keys']", "Stuck keys120 parked, 0 blocked, 12 retrying")
+    browser.wait_for_text("//*[@id='retrying']", "Retrying 12 keys. The error of 10 of the last 10: ")
+    assert "75" in browser.text("//*[@id='retrying']")
+    browser.wait_for_text(GROUPS, "Retrying")
+    check_console(browser)
+
+
+def test_old_parked_keys_do_not_hide_the_newest_error(run: Run, browser: Browser) -> None:
+    send_keys(run, "old", 50, 71)
+    consume_with_page(run, browser, "", "exit $(tr -dc 0-9)", "--park=parked", "--attempts=1")
+    browser.wait_for_text("//*[@id='tiles']", "50 parked")
+    send_keys(run, "new", 20, 72)
+    browser.wait_for_text("//*[@id='errors']/tbody/tr[1]/td[1]", "20")
+    for row, code in [(1, "72"), (2, "71")]:
+        browser.wait_for_text(f"//*[@id='errors']/tbody/tr[{row}]/td[4]", code)
+    browser.wait_for_text(f"{GROUPS}/tbody/tr[1]/td[1]", "new-")
+    check_console(browser)
+
+
+def test_a_seek_keeps_unfinished_records_unless_the_box_is_cleared(run: Run, browser: Browser) -> None:
+    form, summary, plan = "//*[@id='seek-form']", "//*[@id='seek-summary']", "//*[@id='seek-partitions']"
+    run.cli("send", "orders", "--key", "order", "--partitions=1", given="order\nstuck\nother\nother\n")
+    script = '[ "$PROCESSION_KEY" = other ] || [ -e fixed ] || exit 65; echo "$PROCESSION_KEY"'
+    consumer = consume_with_page(run, browser, 'on_exhausted = "block"', script)
+    browser.wait_for_text("//*[@id='tiles']", "1 blocked")
+    wait_until(lambda: len(consumer.lines()) == 2, "the other key")
+
+    browser.click(f"{form}//input[@name='replay']")
+    browser.use(f"{form}/input[@name='target']", "value", {"text": "2\n"})
+    browser.submit("token", TOKEN)
+    browser.wait_for_text(summary, "The unfinished records before the new position would be dropped")
+    browser.wait_for_text(plan, "forward 2")
+
+    browser.click(f"{form}//input[@name='replay']")
+    browser.click("//*[@id='seek-plan']")
+    browser.wait_for_text(plan, "2 before the target")
+    assert "dropped" not in browser.text(summary)
+    (run.folder / "fixed").touch()
+    browser.click("//*[@id='seek-execute']")
+    browser.click("//*[@id='confirm']")
+    browser.wait_for_text(summary, "Moved 1 of 1 partition")
+    wait_until(lambda: sorted(consumer.lines()) == ["other"] * 4 + ["stuck"], "the replay and the stuck record")
+
+    # The box is checked when the page opens, and does not keep `latest` from dropping a backlog.
+    browser.post("/refresh", {})
+    assert browser.post("/execute/sync", {"script": "return document.forms['seek-form'].replay.checked", "args": []})
+    browser.use(f"{form}/input[@name='target']", "value", {"text": "latest\n"})
+    browser.wait_for_text(summary, "This would move 1 of 1 partition to latest")
+    check_console(browser)

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
 use axum::{Extension, Router};
-use procession_core::{Error, ErrorKind, GroupKey, Handle};
+use procession_core::{BoxFuture, Error, ErrorKind, GroupKey, Handle, MemberStatus};
 
 use crate::access::Access;
 use crate::api::outbox::Tables;
@@ -158,7 +158,18 @@ impl Admin {
         key_format: Option<String>,
         has_seen_tenant: fn(&GroupKey) -> bool,
     ) -> Self {
-        self.cli_hooks = CliHooks { key_format, seen_tenants: Some(has_seen_tenant) };
+        self.cli_hooks.key_format = key_format;
+        self.cli_hooks.seen_tenants = Some(has_seen_tenant);
+        self
+    }
+
+    /// Lists the members while the consumer is outside its subscription. It is for the CLI, and is not stable.
+    #[doc(hidden)]
+    pub fn cli_members(
+        mut self,
+        list: impl Fn() -> BoxFuture<'static, Option<Vec<MemberStatus>>> + Send + Sync + 'static,
+    ) -> Self {
+        self.cli_hooks.members = Some(Arc::new(list));
         self
     }
 

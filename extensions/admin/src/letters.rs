@@ -1,22 +1,35 @@
 //! Finds the dead letters of one subscription.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::time::SystemTime;
 
 use axum::http::StatusCode;
-use procession_core::{GroupKey, GroupLetters, Handle, HealthProblem, Letters};
+use procession_core::{GroupKey, GroupLetters, Handle, HealthProblem, Letters, Timestamp};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::refusal::Refusal;
 
+const ERRORS_MAX: usize = 5;
+
 /// The groups with unfinished dead letters, each with its log. Subscriptions can share a log, and an action
 /// must not touch the entries of another.
 pub(crate) async fn list(handle: &Handle) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
+    list_with_error(handle, None).await
+}
+
+/// The same, or only the groups whose error contains a text.
+pub(crate) async fn list_with_error(
+    handle: &Handle,
+    text: Option<&str>,
+) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
     let logs = handle.letters();
     require_running(handle)?;
     let mut groups = Vec::new();
     for log in logs {
-        let entries = log.list().await?.into_iter();
+        let view = text.map_or_else(|| log.clone(), |text| log.with_error(text));
+        let entries = view.list().await.map_err(Refusal::of_control)?.into_iter();
         let own = entries.filter(|it| *it.origin.subscription == *handle.subscription());
         groups.extend(own.map(|entry| (log.clone(), entry)));
     }
@@ -52,6 +65,39 @@ pub(crate) fn by_tenant(all: &[(Letters, GroupLetters)]) -> Vec<Totals> {
         Vec::from_iter(entries.chunk_by(|a, b| a.tenant == b.tenant).filter_map(sum_up));
     totals.sort_by_key(|it| Reverse((it.groups, it.dead_letters)));
     totals
+}
+
+/// The five errors that occurred last, newest first, each with its totals and its newest key. It is public for the
+/// CLI, and is not stable.
+#[must_use]
+pub fn newest_errors(mut entries: Vec<&GroupLetters>) -> Value {
+    entries.sort_by_key(|it| Reverse((it.head.at, it.first)));
+    let (mut order, mut by_error) = (Vec::new(), HashMap::<_, Vec<_>>::new());
+    for entry in entries {
+        let Some(error) = entry.head.error.as_deref() else { continue };
+        let own = by_error.entry(error).or_default();
+        if own.is_empty() {
+            order.push(error);
+        }
+        own.push(entry);
+    }
+    let now = Timestamp::from(SystemTime::now());
+    let sum_up = |error: &str| {
+        let own = &by_error[error];
+        json!({
+            "error": error,
+            "groups": own.len(),
+            "dead_letters": own.iter().map(|it| it.letters).sum::<u64>(),
+            "key": own[0].group,
+            "age": age(own[0], now),
+        })
+    };
+    order.into_iter().take(ERRORS_MAX).map(sum_up).collect()
+}
+
+/// The seconds since the group's first letter was written.
+pub(crate) fn age(entry: &GroupLetters, now: Timestamp) -> f64 {
+    now.as_millis().saturating_sub(entry.head.at.as_millis()).max(0) as f64 / 1000.0
 }
 
 pub(crate) async fn of_tenant(handle: &Handle, name: &GroupKey) -> Result<Option<Totals>, Refusal> {

@@ -49,10 +49,11 @@
 //!   `stored_limits` and the totals of its `letters`. `known` is false if it has no records, dead letters,
 //!   pause or limits of its own. Any request with a `tenant` gets a 400 if the consumer has none.
 //! - `/api/key-format` returns the `key_format` of `procession consume`, which `procession admin` then uses.
-//! - `/api/dead-letters` takes `limit` (default 100), `key`, `log` and `tenant`. It returns the `groups` that
-//!   have dead letters, parked ones first, their `total`, their `dead_letters`, and how many of those are
-//!   `redriving`. `tenants` has
-//!   these counts for up to 100 tenants, whatever the request selects. It reads the whole dead-letter log.
+//! - `/api/dead-letters` takes `limit` (default 100), `key`, `log`, `tenant` and `error`. It returns the
+//!   `groups` that have dead letters, parked ones first and then the newest, their `total`, their
+//!   `dead_letters`, and how many of those are `redriving`. `errors` has their five newest errors, each
+//!   with its counts. `tenants` has the counts for up to 100 tenants, whichever key, log or tenant is
+//!   selected. It reads the whole dead-letter log.
 //!
 //! # Actions
 //! All actions but a seek are safe to repeat. An answer may have `notes` to show to the operator.
@@ -72,7 +73,8 @@
 //!   optionally `log` and `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
 //!   and the partition's owner then carries it out. Records that are sent after a discard or
 //!   release run. With `key` and `newest=true`, a redrive runs only the newest letter, and returns
-//!   how many it `dropped`.
+//!   how many it `dropped`. `error` narrows the selection to the keys whose error contains that text,
+//!   and may stand alone. The status is 400 if the text is empty, and 404 if it selects no key.
 //! - `/api/seek` takes `to` (`earliest`, `latest`, an offset, a time, or one before now such as
 //!   `-1h`), and optionally `log`, `partition`, `forget=true` and `replay=true`. Without `replay`, a
 //!   partition whose `to` is above its `from` drops unfinished records. With it, a partition that
@@ -138,6 +140,8 @@ mod server;
 mod tenants;
 
 pub use admin::Admin;
+#[doc(hidden)]
+pub use letters::newest_errors;
 #[doc(hidden)]
 pub use peers::call;
 pub use prometheus::{install_recorder, render_metrics};

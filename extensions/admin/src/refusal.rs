@@ -24,7 +24,7 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// For an error of a call that takes a tenant or a control. Repeating an invalid one does not help.
+    /// For an error of a call that takes a tenant, an error text or a control. Repeating an invalid one does not help.
     pub(crate) fn of_control(error: Error) -> Self {
         match error.kind() {
             ErrorKind::Config => Self::bad_request(error.to_string()),

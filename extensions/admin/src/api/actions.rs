@@ -95,6 +95,8 @@ pub(crate) struct LettersParams {
     partition: Option<u32>,
     /// The name of the source log.
     log: Option<String>,
+    /// Narrows the selection to the groups whose error contains this text. Alone, it selects from all groups.
+    error: Option<String>,
     /// Drops the older letters of a key, and redrives the newest.
     #[serde(default)]
     newest: bool,
@@ -173,21 +175,28 @@ async fn select_letters(
     let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
     let tenant = optional_tenant(params.tenant.as_deref(), params.tenant_hex.as_deref())?;
     let selectors = [key.is_some(), tenant.is_some(), params.keyless, params.all];
-    if selectors.into_iter().filter(|set| *set).count() != 1 {
-        let message =
-            "set one of `key`, `key_hex`, `tenant`, `tenant_hex`, `keyless=true` and `all=true`";
+    let selectors = selectors.into_iter().filter(|set| *set).count();
+    if selectors > 1 || selectors == 0 && params.error.is_none() {
+        let message = "set one of `key`, `key_hex`, `tenant`, `tenant_hex`, `keyless=true` and \
+                       `all=true`, or only `error`";
         return Err(Refusal::bad_request(message));
     }
     if tenant.is_some() {
         tenants::require_tenants(handle)?;
     }
-    let mut groups = letters::list(handle).await?;
+    let mut groups = letters::list_with_error(handle, params.error.as_deref()).await?;
     groups.retain(|(_, it)| {
         let is_selected = if tenant.is_some() { it.tenant == tenant } else { it.group == key };
-        (params.all || is_selected)
+        (params.all || selectors == 0 || is_selected)
             && (params.log.is_none() || it.source_name.as_deref() == params.log.as_deref())
             && params.partition.is_none_or(|number| it.origin.partition.get() == number)
     });
+    if let Some(text) = params.error.as_ref().filter(|_| groups.is_empty()) {
+        let message = format!(
+            "no selected key has an error that contains {text:?}; `procession admin status` and /api/dead-letters list the errors"
+        );
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    }
     if groups.is_empty() && !params.all {
         let what = if tenant.is_some() { "tenant" } else { "key" };
         let message = format!(

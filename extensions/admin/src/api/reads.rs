@@ -1,5 +1,6 @@
 //! The routes that change nothing.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -138,10 +139,11 @@ pub(crate) struct DeadLettersParams {
     tenant: Option<String>,
     tenant_hex: Option<String>,
     log: Option<String>,
+    error: Option<String>,
     limit: Option<usize>,
 }
 
-/// Lists parked and cascading groups first, and then the oldest.
+/// Lists parked and cascading groups first, and among them the newest, so that old ones do not hide an incident.
 pub(crate) async fn dead_letters(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<DeadLettersParams>,
@@ -152,7 +154,7 @@ pub(crate) async fn dead_letters(
     if tenant.is_some() {
         tenants::require_tenants(handle)?;
     }
-    let mut all = letters::list(handle).await?;
+    let mut all = letters::list_with_error(handle, params.error.as_deref()).await?;
     let mut tenants = letters::by_tenant(&all);
     tenants.truncate(LIMIT_DEFAULT);
     all.retain(|(_, it)| tenant.is_none() || it.tenant == tenant);
@@ -160,20 +162,25 @@ pub(crate) async fn dead_letters(
     all.retain(|(_, it)| {
         params.log.is_none() || it.source_name.as_deref() == params.log.as_deref()
     });
-    all.sort_by_key(|(_, it)| (!it.kind.holds(), it.head.at));
+    all.sort_by_key(|(_, it)| (!it.kind.holds(), Reverse((it.head.at, it.first))));
+    let errors = letters::newest_errors(all.iter().map(|(_, it)| it).collect());
     let now = Timestamp::from(SystemTime::now());
     let listed = all.iter().take(params.limit.unwrap_or(LIMIT_DEFAULT));
     let groups: Vec<_> = listed.map(|(_, entry)| describe(entry, now)).collect();
     let dead_letters: u64 = all.iter().map(|(_, it)| it.letters).sum();
     let redriving: u64 = all.iter().filter(|(_, it)| it.ordered).map(|(_, it)| it.letters).sum();
-    Ok(Json(
-        json!({"total": all.len(), "dead_letters": dead_letters, "redriving": redriving, "groups": groups, "tenants": tenants}),
-    ))
+    Ok(Json(json!({
+        "total": all.len(),
+        "dead_letters": dead_letters,
+        "redriving": redriving,
+        "groups": groups,
+        "errors": errors,
+        "tenants": tenants,
+    })))
 }
 
 fn describe(entry: &GroupLetters, now: Timestamp) -> Value {
-    let age_ms = now.as_millis().saturating_sub(entry.head.at.as_millis()).max(0);
-    json!({
+    let mut group = json!({
         "key": entry.group,
         "tenant": entry.tenant,
         "log": entry.source_name.as_deref(),
@@ -183,7 +190,11 @@ fn describe(entry: &GroupLetters, now: Timestamp) -> Value {
         "dead_letters": entry.letters,
         "attempts": entry.head.attempts,
         "last_error": entry.head.error,
-        "age": age_ms as f64 / 1000.0,
+        "age": letters::age(entry, now),
         "redrive_requested": entry.ordered,
-    })
+    });
+    if entry.is_source_replaced() {
+        group["source_replaced"] = json!(true);
+    }
+    group
 }

@@ -89,6 +89,7 @@ function describeGroup(group) {
     const [label, tone, advice] = STATES.handed_over;
     return [`${label}: ${duration(group.state_age)} on ${visible(group.runs_on)}`, tone, advice];
   }
+  if (group.last_error && ["ready", "running"].includes(group.state)) return STATES.backing_off;
   if (isBehind(group) && !group.waits_for) {
     return ["Behind", "warn", "It has a backlog, and the records of one key run one at a time. Slow its producer, make the handler faster or use batches; more concurrency does not help."];
   }

@@ -142,10 +142,20 @@ function renderHeader() {
   const isPaused = problems.some((problem) => problem.kind === "paused");
   const partial = status.warning && html("p", { class: "problem warn" }, `Keys and figures may be missing: ${visible(status.warning)}.`);
   show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, status.peers ? " all replicas" : " consumer", {}));
-  show(byId("problems"), partial, problems.map(({ kind, error, cause, remedy, member }) => {
+  show(byId("problems"), partial, retryingNote(), problems.map(({ kind, error, cause, remedy, member }) => {
     const lastError = kind === "circuit_open" ? status.circuit_error : error;
     return html("p", { class: `problem ${live ? "warn" : "bad"}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Cause: ${visible(cause)}.`, lastError && ` Last error: ${visible(lastError)}`);
   }), status.slowdowns.map((it) => html("p", { class: "problem warn" }, `Slowed: ${visible(it)}`)));
+}
+
+// Names the most frequent error among the keys that failed last.
+function retryingNote() {
+  const errors = status.retrying.map((it) => it.last_error);
+  if (errors.length === 0) return null;
+  const times = (error) => errors.filter((it) => it === error).length;
+  const error = errors.reduce((best, it) => (times(it) > times(best) ? it : best));
+  const text = `Retrying ${plural(status.groups.retrying, "key")}. The error of ${times(error)} of the last ${errors.length}: ${visible(error)}`;
+  return html("p", { id: "retrying", class: "problem warn" }, text);
 }
 
 function renderWithoutConsumer() {
@@ -158,7 +168,7 @@ function renderWithoutConsumer() {
 
 function renderTiles() {
   const { groups, usage, counters, partitions } = status;
-  const [sample, stuck] = [samples.at(-1), groups.parked + groups.blocked];
+  const [sample, held] = [samples.at(-1), groups.parked + groups.blocked];
   const oldest = Math.max(0, ...partitions.map((it) => it.oldest_age ?? 0));
   const budget = Math.max(usage.records / usage.records_max, usage.bytes / usage.bytes_max) || 0;
   const perCall = counters.bulk_calls > 0 ? `, ${count(Math.round(counters.bulk_turns / counters.bulk_calls))} keys per call` : "";
@@ -170,7 +180,7 @@ function renderTiles() {
     tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
     tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.filter((it) => it.known).length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
     tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "key")}, ${count(groups.isolated)} isolated`),
-    tile("Stuck keys", count(stuck) + (status.complete ? "" : "+"), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
+    tile("Stuck keys", count(held + groups.retrying) + (status.complete ? "" : "+"), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked, ${count(groups.retrying)} retrying`, held > 0 ? "bad" : groups.retrying > 0 && "warn"),
     tile("Dead letters", count(sum(partitions, "dead_letters")), `${count(counters.records_redriven)} redriven since the start`),
   );
 }
@@ -189,7 +199,7 @@ function groupsNeedingAttention() {
     head: { offset: it.offset, age: it.age + (Date.now() - letters.at) / 1000 },
   }));
   const isFailing = (group) => group.last_error || isHanging(group) || isBehind(group) || group.isolated;
-  const others = [...status.slowest, ...status.oldest, ...status.most_backlogged].filter(isFailing);
+  const others = [...status.retrying, ...status.slowest, ...status.oldest, ...status.most_backlogged].filter(isFailing);
   const id = (group) => `${group.partition} ${keyHex(group.key)}`;
   const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...status.handed_over, ...others, ...status.at_barrier, ...withLetters];
   const groups = all.filter((group, at) => all.findIndex((it) => id(it) === id(group)) === at);
@@ -219,6 +229,14 @@ function renderGroups() {
   const isGrouped = tab === "attention" && status.has_tenants && selected === undefined;
   const rows = isGrouped ? groupedByTenant(attention) : tab === "attention" ? attention : status[tab].filter(isShown).slice(0, TAB_ROWS_MAX);
   const rate = (group) => status.hottest.find((it) => it.partition === group.partition && keyHex(it.key) === keyHex(group.key))?.records_per_second;
+  // The errors sum up the keys, so they are needed only if the table cannot show them all.
+  const errors = tab === "attention" && (isGrouped || letters.total > letters.groups.length) ? (letters.errors ?? []) : [];
+  showTable(byId("errors"), [
+    ["Keys", "number", (it) => count(it.groups)],
+    ["Dead letters", "number", (it) => count(it.dead_letters)],
+    ["Newest", "number", (it) => `${duration(it.age + (Date.now() - letters.at) / 1000)} ago`],
+    ["Errors of parked keys and dead letters, newest first", "error", (it) => visible(it.error)],
+  ], errors);
   const hasSeveralLogs = new Set(status.partitions.map((it) => it.log)).size > 1;
   showTable(byId("groups"), [
     ["Key", "", (it) => keyLink(it.key)],
@@ -238,7 +256,8 @@ function renderGroups() {
   const notes = [
     rows.length === 0 && (tab === "attention" && selected === undefined ? noAttentionNote() : "No keys."),
     letters.error && `Cannot list the dead letters: ${letters.error}.`,
-    tab === "attention" && !isGrouped && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} keys with dead letters.`,
+    tab === "attention" && !isGrouped && letters.total > letters.groups.length && `Showing the newest ${letters.groups.length} of ${count(letters.total)} keys with dead letters.`,
+    tab === "attention" && status.groups.retrying > status.retrying.length && `Showing ${status.retrying.length} of ${count(status.groups.retrying)} retrying keys.`,
     tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked keys.`,
     tab === "attention" && status.groups.at_barrier > status.at_barrier.length && `Showing ${status.at_barrier.length} of ${count(status.groups.at_barrier)} keys at a barrier.`,
   ];

@@ -11,6 +11,7 @@ function findings(view) {
   return [
     [sum(view.partitions, "dead_letters"), "dead letter", "bad"],
     [groups.blocked, "blocked key", "bad"],
+    [groups.retrying, "retrying key", "warn"],
     [Math.max(view.tenants.filter(isFailingTenant).length, Math.sign(tenants.circuit_open)), "failing tenant", "bad"],
     [view.tenants.filter((it) => it.postponed_for != null).length, "postponed tenant", "warn"],
     [view.paused_tenants.length, "paused tenant", "warn"],

@@ -14,6 +14,7 @@ use super::directory::{Forwarded, PROMPT};
 use super::pause_sync::SharedPauses;
 use super::replica::{Replica, State, add_missing, describe_silent, items};
 use super::{seek, tenant};
+use crate::cli_hooks::CliHooks;
 use crate::params::{optional_key, required_tenant};
 use crate::refusal::Refusal;
 use crate::{letters, tenants};
@@ -224,7 +225,7 @@ async fn pause_partition(
     partition: &str,
     has_log: bool,
 ) -> Result<Outcome, Refusal> {
-    let members = members(call.handle).await;
+    let members = members(call).await;
     let owned = items(&members).iter().flat_map(|it| items(&it["partitions"]));
     if !has_log && owned.filter(|it| it.as_u64() == partition.parse().ok()).count() > 1 {
         let message = format!("several logs have a partition {partition}; set `log` (--log)");
@@ -266,7 +267,7 @@ async fn run_everywhere(
 
 /// Lists the members after the action, so that one that joined meanwhile is noticed.
 async fn conclude(call: &Call<'_>, key: Option<GroupKey>, mut replicas: Vec<Replica>) -> Outcome {
-    if has_reached_all(&mut replicas, &members(call.handle).await) {
+    if has_reached_all(&mut replicas, &members(call).await) {
         return success(&replicas);
     }
     let owner = match key {
@@ -287,7 +288,7 @@ async fn conclude(call: &Call<'_>, key: Option<GroupKey>, mut replicas: Vec<Repl
 /// A peer that is down does not count, if the membership confirms that it is no member.
 fn has_reached_all(replicas: &mut Vec<Replica>, members: &Value) -> bool {
     add_missing(replicas, members);
-    replicas.iter().all(|it| it.is_ok() || (it.is_down() && !items(members).is_empty()))
+    replicas.iter().all(|it| it.is_ok() || (it.is_down() && members.is_array()))
 }
 
 fn has_changed(replicas: &[Replica]) -> bool {
@@ -315,7 +316,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
     }
     let mut body = here.body.take();
     if body["stored"] == true {
-        let members = members(call.handle).await;
+        let members = members(call).await;
         let others = add_missing(&mut vec![here], &members).into_iter();
         let others = Vec::from_iter(others.filter_map(|it| it["name"].as_str())).join(", ");
         if !others.is_empty() {
@@ -330,7 +331,15 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
     }
     let is_released = call.parts.uri.path() == "/api/release" && body["changed"] == true;
     let mut doubt = None;
-    if let Some(key) = selection.key().filter(|_| !is_released) {
+    if let Some(others) = members_beside_outsider(call).await.filter(|_| !is_released) {
+        if !others.is_empty() {
+            doubt = Some(format!("the subscription's partitions are with {}", others.join(", ")));
+        } else if has_left(call.handle) {
+            let note = "the subscription has no member now; if other replicas also wait for their \
+                        service, repeat it there, or configure `--admin-peer`";
+            add_note(&mut body, note.to_owned());
+        }
+    } else if let Some(key) = selection.key().filter(|_| !is_released) {
         match owners(call.handle, key).await.map(|it| it.into_iter().find(|it| !it.is_here)) {
             Some(None) => {}
             Some(Some(Owner { name: Some(name), .. })) => {
@@ -339,7 +348,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Outcome {
             }
             _ => doubt = Some("the key's owner is not known".to_owned()),
         }
-    } else if selection.spans_members() && items(&members(call.handle).await).len() > 1 {
+    } else if selection.spans_members() && items(&members(call).await).len() > 1 {
         doubt = Some("the subscription has other members".to_owned());
     } else if selection.spans_members() && has_left(call.handle) {
         doubt = Some("this member has left the subscription, which may have others".to_owned());
@@ -374,8 +383,30 @@ async fn owners(handle: &Handle, key: GroupKey) -> Option<Vec<Owner>> {
     })))
 }
 
-async fn members(handle: &Handle) -> Value {
-    json!(handle.status().await.members)
+/// `Null` if they are unknown. A consumer that is no member cannot list them, so the CLI asks the log.
+async fn members(call: &Call<'_>) -> Value {
+    let members = call.handle.status().await.members;
+    match call.parts.extensions.get::<CliHooks>() {
+        _ if !members.is_empty() => json!(members),
+        Some(hooks) => json!(timeout(OWNER_WITHIN, hooks.members()).await.ok().flatten()),
+        None => Value::Null,
+    }
+}
+
+/// The names of the other members, if this consumer is outside its subscription and they are known.
+async fn members_beside_outsider(call: &Call<'_>) -> Option<Vec<String>> {
+    let is_joining = call.handle.health().problems.contains(&HealthProblem::Joining);
+    if !is_joining && !has_left(call.handle) {
+        return None;
+    }
+    let members = members(call).await;
+    let names = members.as_array()?.iter().filter_map(|it| it["name"].as_str());
+    let mut names = Vec::from_iter(names.map(str::to_owned));
+    // It may be listed a moment before its first assignment, or after it has left.
+    if let Some(own) = names.iter().position(|name| name == call.handle.member()) {
+        names.remove(own);
+    }
+    Some(names)
 }
 
 /// Whether it is a sidecar that waits outside its subscription for its service, or has given up its partitions in a

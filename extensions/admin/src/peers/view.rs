@@ -11,11 +11,12 @@ use super::replica::{Replica, add_missing, describe_silent, items};
 
 const COUNTS: [&str; 4] = ["counters", "usage", "groups", "tenant_counts"];
 /// The lists of groups, each with the field that ranks them.
-const GROUPS: [(&str, &str); 6] = [
+const GROUPS: [(&str, &str); 7] = [
     ("hottest", "/records_per_second"),
     ("slowest", "/state_age"),
     ("most_backlogged", "/records"),
     ("oldest", "/head/age"),
+    ("retrying", "/attempts"),
     ("blocked", "/state_age"),
     ("at_barrier", "/state_age"),
 ];

@@ -110,21 +110,25 @@ fn a_payload_needs_the_token_and_is_truncated() {
 }
 
 #[test]
-fn dead_letters_are_listed_by_group_up_to_a_limit() {
+fn dead_letters_are_listed_by_group_up_to_a_limit_newest_first() {
     let app = App::parking();
     let client = app.serve();
+    app.send("b", "bad");
+    app.wait_for_dead_letters(1);
     for (key, payload) in [("a", "bad secret"), ("a", "2")] {
         app.send(key, payload);
     }
-    app.wait_for_dead_letters(2);
-    app.send("b", "bad");
     app.wait_for_dead_letters(3);
     let mut listed = client.get("/api/dead-letters?limit=1").ok();
+    let mut errors = listed.as_object_mut().unwrap().remove("errors").unwrap();
+    assert!(errors[0].as_object_mut().unwrap().remove("age").unwrap().is_f64());
+    let error = "permanent failure: no such account";
+    assert_eq!(errors, json!([{"error": error, "groups": 2, "dead_letters": 3, "key": "a"}]));
     let group = listed["groups"][0].as_object_mut().unwrap();
     assert!(group.remove("age").unwrap().is_f64());
     assert!(group.remove("last_error").unwrap().as_str().unwrap().contains("no such account"));
     let group = json!({
-        "key": "a", "partition": 0, "offset": 0, "kind": "parked", "log": null, "dead_letters": 2, "attempts": 1,
+        "key": "a", "partition": 0, "offset": 1, "kind": "parked", "log": null, "dead_letters": 2, "attempts": 1,
         "redrive_requested": false, "tenant": null,
     });
     assert_eq!(

@@ -1,14 +1,20 @@
 //! `procession status`: the offsets of a log, and the progress of its subscriptions.
 
-use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, Progress, Want};
+use procession::admin::newest_errors;
+use procession::{
+    Budget, Error, GroupCursor, GroupLetters, Letters, Log, Offset, Partition, Position, Progress,
+    Want,
+};
 use serde::Serialize;
+use serde_json::Value;
 
+use super::admin::failed;
 use super::deleted::Deleted;
 use super::holds::{RetentionHold, VacuumHold};
 use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::{Location, LogArgs, split_topics};
+use crate::location::{Location, LogArgs, Readable, location_parser, split_topics};
 use crate::output::table::{Side, Table};
 use crate::output::{Output, json, names, phrases};
 
@@ -18,7 +24,7 @@ use crate::output::{Output, json, names, phrases};
 /// Also shows the subscriptions that hold back retention, and on PostgreSQL an old snapshot that holds back vacuum.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession status data/orders
+  procession status data/orders --park data/parked
   procession status kafka://localhost:9092/orders --subscription billing --json")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -26,6 +32,9 @@ pub(crate) struct Args {
     /// Show only this subscription
     #[arg(long, value_name = "NAME")]
     subscription: Option<String>,
+    /// Also show the newest errors in this park or dead-letter log; may be repeated
+    #[arg(long, value_name = "LOG", value_parser = location_parser())]
+    park: Vec<Location>,
 }
 
 /// A line of JSON. `subscription` and `lag` are `null` if the log has no subscriptions.
@@ -43,6 +52,9 @@ struct Row<'a> {
     /// Whether the log has shrunk, so that no new records are routed to the partition.
     is_retired: bool,
     has_parked_groups: bool,
+    /// The newest errors of the partition's letters. Set only with `--park`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    errors: Option<Value>,
     /// Where the oldest open Kafka transaction starts. No record from there on can be read yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     open_transaction: Option<u64>,
@@ -79,20 +91,32 @@ struct Isolated {
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let logs = split_topics(&args.log.location);
+    let mut letters = Vec::new();
+    for location in &args.park {
+        let park = Readable::open(location, &args.log.client).await?.log();
+        letters.extend(Letters::new(park).list().await?);
+    }
+    let letters = (!args.park.is_empty()).then_some(&letters[..]);
     for (index, location) in logs.iter().enumerate() {
         if logs.len() > 1 && !out.is_json() {
             out.print(&format!("{}{location}\n", if index > 0 { "\n" } else { "" }))?;
         }
         let log = LogArgs { location: location.clone(), client: args.log.client.clone() };
-        show(Args { log, subscription: args.subscription.clone() }, logs.len() > 1, out).await?;
+        show(&log, args.subscription.as_deref(), letters, logs.len() > 1, out).await?;
     }
     Ok(())
 }
 
-async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> {
-    let subscriptions = Subscriptions::open(&args.log).await?;
-    let (log, names) =
-        (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
+/// `letters` has the entries of the logs that `--park` names.
+async fn show(
+    source: &LogArgs,
+    only: Option<&str>,
+    letters: Option<&[GroupLetters]>,
+    names_log: bool,
+    out: Output,
+) -> Result<(), CliError> {
+    let subscriptions = Subscriptions::open(source).await?;
+    let (log, names) = (subscriptions.log(), subscriptions.names(only).await?);
     let first_starts = log.ends(Position::Earliest).await?;
     // Progress before the ends: concurrent commits then overstate the lag, and never understate it.
     let mut all = Vec::new();
@@ -116,6 +140,11 @@ async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> 
     let holds = subscriptions.holds().await;
     for (subscription, progress) in all {
         let retention_hold = subscription.and_then(|name| holds.retention.get(name));
+        let is_own = |it: &&GroupLetters| {
+            (it.origin.log == log.info().uuid || Some(it.origin.log) == log.former_uuid())
+                && Some(&*it.origin.subscription) == subscription
+        };
+        let letters = letters.map(|all| Vec::from_iter(all.iter().filter(is_own)));
         let mut rows = Vec::new();
         let members = match subscription {
             Some(name) => subscriptions.members(name).await,
@@ -134,7 +163,7 @@ async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> 
             let (open_transaction, end) = (withheld.map(|_| end.get()), withheld.unwrap_or(end));
             let opaque = progress.and_then(Opaque::of);
             let deleted = subscription.zip(progress).and_then(|(name, progress)| {
-                let of = (&args.log.location, name, Partition::new(partition));
+                let of = (&source.location, name, Partition::new(partition));
                 Deleted::find(of, &first_starts, progress)
             });
             rows.push(Row {
@@ -147,6 +176,10 @@ async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> 
                 lag: subscription.map(|_| progress.unwrap_or(&no_progress).lag(*earliest, *end)),
                 is_retired: partition >= log.info().partitions.get(),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
+                errors: letters.as_ref().map(|all| {
+                    let own = all.iter().filter(|it| it.origin.partition.get() == partition);
+                    newest_errors(own.copied().collect())
+                }),
                 open_transaction,
                 deleted,
                 isolated,
@@ -163,13 +196,26 @@ async fn show(args: Args, names_log: bool, out: Output) -> Result<(), CliError> 
         texts.push(if out.is_json() {
             rows.iter().map(json::line).collect()
         } else {
-            text(&args.log.location, subscription, &members, &rows)
+            text(&source.location, subscription, &members, &rows) + &errors(letters, &rows)
         });
     }
     if let Some(hold) = holds.vacuum.filter(|_| !out.is_json()) {
         texts.push(format!("{}\n", hold.advice));
     }
     out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
+}
+
+/// The errors of a subscription's letters, or how to see them.
+fn errors(letters: Option<Vec<&GroupLetters>>, rows: &[Row<'_>]) -> String {
+    match letters {
+        Some(letters) if !letters.is_empty() => {
+            let total = letters.len() as u64;
+            format!("\n{}", failed::errors(&newest_errors(letters), total))
+        }
+        _ if !rows.iter().any(|row| row.has_parked_groups) => String::new(),
+        Some(_) => "its parked keys are not in the logs that --park names\n".to_owned(),
+        None => "to see the errors of the parked keys, add --park and their log\n".to_owned(),
+    }
 }
 
 /// Progress stores only the hash of an isolated group's key, so the key comes from the records at its cursor.

@@ -90,6 +90,14 @@ pub(crate) fn shell_word(word: &str) -> String {
     procession_core::production::shell_word(&escaped(word))
 }
 
+/// For clap's `value_parser`. An empty text, as from an unset variable, would select every key.
+pub(crate) fn error_text(text: &str) -> Result<String, &'static str> {
+    match text.trim().is_empty() {
+        true => Err("it is empty; give a part of the error, or use --all"),
+        false => Ok(text.to_owned()),
+    }
+}
+
 /// `hex:` and two digits per byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(HEX.to_owned(), |mut name, byte| {

@@ -37,10 +37,8 @@ impl<const N: usize> Table<N> {
 
     /// Renders the table. Truncates only if `width` is given.
     pub(crate) fn print(&self, width: Option<usize>) -> String {
-        let widest = |column: usize| self.rows.iter().map(|(row, _)| row[column].width()).max();
-        let widths: [usize; N] = std::array::from_fn(|column| widest(column).unwrap_or(0));
-        let before: usize = widths[..N - 1].iter().map(|width| width + GAP).sum();
-        let last = width.map(|width| width.saturating_sub(before).max(LAST_MIN));
+        let widths = self.widths();
+        let last = width.map(|width| self.last_width(width));
         let mut text = String::new();
         for (cells, below) in &self.rows {
             let mut line = String::new();
@@ -63,6 +61,28 @@ impl<const N: usize> Table<N> {
             }
         }
         text
+    }
+
+    /// Renders the table, and puts a last cell that does not fit in `width` on a line of its own.
+    pub(crate) fn print_whole(mut self, width: Option<usize>) -> String {
+        let last = width.map_or(usize::MAX, |width| self.last_width(width));
+        for (cells, below) in &mut self.rows {
+            if cells[N - 1].width() > last {
+                below.insert(0, std::mem::take(&mut cells[N - 1]));
+            }
+        }
+        self.print(None)
+    }
+
+    fn widths(&self) -> [usize; N] {
+        let widest = |column: usize| self.rows.iter().map(|(row, _)| row[column].width()).max();
+        std::array::from_fn(|column| widest(column).unwrap_or(0))
+    }
+
+    /// What the other columns leave of `width`.
+    fn last_width(&self, width: usize) -> usize {
+        let before: usize = self.widths()[..N - 1].iter().map(|width| width + GAP).sum();
+        width.saturating_sub(before).max(LAST_MIN)
     }
 }
 

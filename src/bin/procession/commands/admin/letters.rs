@@ -3,7 +3,8 @@
 use procession::GroupKey;
 use serde_json::{Value, json};
 
-use super::answer::key_argument;
+use super::answer::{items, key_argument};
+use super::failed;
 use super::resolve::{each_key_with_letters, require_log};
 use super::server::{Query, Server};
 use super::tenants;
@@ -12,21 +13,27 @@ use crate::output::names::{self, shell_word};
 use crate::output::phrases::count;
 use crate::output::{KeyName, Output};
 
+/// The most keys that a dry run lists. With errors of 4 KiB, they still fit in an answer.
+const PLAN_KEYS_MAX: usize = 3500;
+
 #[derive(Debug, clap::Args)]
-#[group(id = "whose", required = true, multiple = false)]
+#[group(id = "whose", required = true, multiple = true)]
 struct Whose {
     /// The key: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY")]
+    #[arg(value_name = "KEY", group = "keys")]
     key: Option<KeyName>,
     /// All keys of this tenant
-    #[arg(long, value_name = "NAME", value_parser = names::group)]
+    #[arg(long, value_name = "NAME", value_parser = names::group, group = "keys")]
     tenant: Option<GroupKey>,
     /// All keys of the subscription, and the records without one
-    #[arg(long)]
+    #[arg(long, group = "keys")]
     all: bool,
+    /// Only the keys whose error, as `status` prints it, contains this text
+    #[arg(long, value_name = "TEXT", value_parser = names::error_text)]
+    error: Option<String>,
 }
 
-/// Run the parked records and dead letters of a key, a tenant or all keys again, in order
+/// Run the parked records and dead letters of a key, a tenant, an error or all keys again, in order
 #[derive(Debug, clap::Args)]
 pub(super) struct RedriveArgs {
     #[command(flatten)]
@@ -35,11 +42,14 @@ pub(super) struct RedriveArgs {
     #[arg(long, value_name = "NAME")]
     log: Option<String>,
     /// Run only the newest record of a parked key, and drop its older ones
-    #[arg(long, conflicts_with_all = ["tenant", "all"])]
+    #[arg(long, conflicts_with_all = ["tenant", "all", "error"])]
     newest: bool,
+    /// List the keys that would be redriven, and change nothing
+    #[arg(long, conflicts_with = "newest")]
+    dry_run: bool,
 }
 
-/// Drop the parked records and dead letters of a key, a tenant or all keys
+/// Drop the parked records and dead letters of a key, a tenant, an error or all keys
 #[derive(Debug, clap::Args)]
 pub(super) struct DiscardArgs {
     #[command(flatten)]
@@ -54,12 +64,37 @@ pub(super) struct DiscardArgs {
 
 pub(super) fn redrive(server: &Server, args: &RedriveArgs, out: Output) -> Result<(), CliError> {
     args.whose.each(server, args.log.as_deref(), |target| {
+        if args.dry_run {
+            return plan_redrive(server, target, out);
+        }
         let answer = server.post("redrive", target.query().flag("newest", args.newest))?;
         let dropped = answer["dropped"].as_u64().map(|it| count(it, "older record"));
         let dropped = dropped.map(|it| format!(", and dropping {it}")).unwrap_or_default();
         let records = describe(&answer["dead_letters"], &answer["groups"]);
         out.report(&answer, &format!("redriving {records}{dropped}\n"))
     })
+}
+
+fn plan_redrive(server: &Server, target: &Target<'_>, out: Output) -> Result<(), CliError> {
+    let mut found = find(server, target, PLAN_KEYS_MAX)?;
+    found["executed"] = json!(false);
+    let records = describe(&found["dead_letters"], &found["total"]);
+    let left = match items(&found["groups"]).iter().any(|it| it["source_replaced"] == true) {
+        true => ", without those whose source was replaced",
+        false => "",
+    };
+    let command = server.command(&format!("redrive {}", target.words()));
+    let keys = failed::keys(&found);
+    out.report(&found, &format!("{keys}dry run; to redrive {records}{left}, run: {command}\n"))
+}
+
+/// Lists up to `limit` keys. Fails if there are none.
+fn find(server: &Server, target: &Target<'_>, limit: usize) -> Result<Value, CliError> {
+    let found = server.get("dead-letters", target.filter().with("limit", limit))?;
+    if found["total"] == 0 {
+        return Err("there are no such dead letters; `procession admin status` counts them".into());
+    }
+    Ok(found)
 }
 
 pub(super) fn discard(server: &Server, args: &DiscardArgs, out: Output) -> Result<(), CliError> {
@@ -79,10 +114,7 @@ fn discard_target(
         let records = describe(&answer["dead_letters"], &answer["groups"]);
         return out.report(&answer, &format!("discarding {records}\n"));
     }
-    let found = server.get("dead-letters", target.filter().with("limit", 0))?;
-    if found["total"] == 0 {
-        return Err("there are no such dead letters; `procession admin status` counts them".into());
-    }
+    let found = find(server, target, 0)?;
     let answer =
         json!({"groups": found["total"], "dead_letters": found["dead_letters"], "executed": false});
     let records = describe(&answer["dead_letters"], &answer["groups"]);
@@ -125,6 +157,7 @@ impl Target<'_> {
     /// For listing them.
     fn filter(&self) -> Query {
         let query = Query::default().optional("log", self.log);
+        let query = query.optional("error", self.whose.error.as_ref());
         match (self.key, &self.whose.tenant) {
             (Some(key), _) => query.key("key", key),
             (_, Some(name)) => query.key("tenant", name),
@@ -137,15 +170,19 @@ impl Target<'_> {
     }
 
     fn words(&self) -> String {
-        let log = self.log.map(|name| format!("--log={} ", shell_word(name))).unwrap_or_default();
-        log + &match (self.key, &self.whose.tenant) {
-            // Other keys may have the same name, and were not counted.
-            (Some(key), _) if names::key_format().is_some_and(|it| !it.is_reversible()) => {
-                names::hex(key.as_ref())
+        let options = [("log", self.log), ("error", self.whose.error.as_deref())];
+        let option =
+            |(name, value): (_, Option<_>)| Some(format!("--{name}={} ", shell_word(value?)));
+        let options: String = options.into_iter().filter_map(option).collect();
+        options
+            + &match (self.key, &self.whose.tenant) {
+                // Other keys may have the same name, and were not counted.
+                (Some(key), _) if names::key_format().is_some_and(|it| !it.is_reversible()) => {
+                    names::hex(key.as_ref())
+                }
+                (Some(key), _) => key_argument(&json!(key)),
+                (_, Some(name)) => tenants::option(&json!(name)),
+                _ => "--all".to_owned(),
             }
-            (Some(key), _) => key_argument(&json!(key)),
-            (_, Some(name)) => tenants::option(&json!(name)),
-            _ => "--all".to_owned(),
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! `procession admin`: inspects and operates a running subscription through its admin routes.
 
 mod answer;
+pub(super) mod failed;
 mod keys;
 mod letters;
 mod outbox;
@@ -26,6 +27,7 @@ use crate::output::{Output, names};
   procession admin pause order-17
   procession admin limit --tenant acme --turns-per-second 100 --shared
   procession admin redrive --tenant acme
+  procession admin redrive --error 'answered 422' --dry-run
   procession admin seek --to -1h --execute
   procession admin outbox retry order-17
   procession admin timers cancel order-17 unpaid --execute")]

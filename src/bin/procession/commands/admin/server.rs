@@ -103,6 +103,11 @@ impl Server {
                 "the admin token is {}; set {TOKEN_VARIABLE} or pass --token-file",
                 if self.token.is_some() { "wrong" } else { "missing" }
             ),
+            400 if text(&body["error"]).contains("unknown field") => format!(
+                "{url} has an older version of procession, which lacks an option of this command, so nothing was \
+                 changed; upgrade the application, or use the command that reads the log itself: {}",
+                text(&body["error"])
+            ),
             _ if body["error"].is_string() => text(&body["error"]),
             404 => format!(
                 "{url} has no route /api/{route}; upgrade the application if it has an older version of procession, \

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::answer::{age, items, key_name, logs, tenant_name, text, words};
 use super::keys::{remedies, state};
 use super::server::{Query, Server};
-use super::tenants;
+use super::{failed, tenants};
 use crate::error::CliError;
 use crate::output::phrases::count;
 use crate::output::table::Side::{Left, Right};
@@ -89,6 +89,7 @@ fn summary(view: &Value) -> String {
         if is_exact { "" } else { "at least " },
         groups.join(", ")
     )];
+    lines.extend(retrying(view));
     lines.extend(items(&view["slowdowns"]).iter().map(|it| format!("slowed: {}", text(it))));
     if let Some(turns) = view["usage"]["turns_max"].as_u64() {
         lines.push(format!("concurrency: {turns}"));
@@ -116,6 +117,21 @@ fn summary(view: &Value) -> String {
         lines.push(format!("tenants with stored limits: {names}"));
     }
     lines.join("\n") + "\n"
+}
+
+/// The number of retrying keys, and the most frequent error among those that failed last.
+fn retrying(view: &Value) -> Option<String> {
+    let errors = Vec::from_iter(items(&view["retrying"]).iter().map(|it| &it["last_error"]));
+    let times = |error: &Value| errors.iter().filter(|it| **it == error).count();
+    // Among equals, the last one is the maximum.
+    let error = errors.iter().rev().max_by_key(|it| times(it))?;
+    Some(format!(
+        "retrying: {}; the error of {} of the last {}: {}",
+        count(view["groups"]["retrying"].as_u64()?, "key"),
+        times(error),
+        errors.len(),
+        text(error)
+    ))
 }
 
 fn members(view: &Value) -> String {
@@ -209,7 +225,18 @@ fn letters(server: &Server, view: &Value) -> String {
     };
     let by_tenant: String =
         items(&listed["tenants"]).iter().take(KEYS_MAX).map(of_tenant).collect();
-    failed_keys(&listed) + &line(records, &listed, "", "--all") + &by_tenant
+    let total = listed["total"].as_u64().unwrap_or_default();
+    // The errors sum up the keys, so they are needed only if not all keys are listed.
+    let errors = (total > KEYS_MAX as u64).then(|| failed::errors(&listed["errors"], total));
+    let select = (total > 1 && listed["errors"].is_array() && !is_redriving(&listed)).then(|| {
+        let command = server.command("redrive --dry-run --error TEXT");
+        format!("to select keys by a part of their error: {command}\n")
+    });
+    let totals = line(records, &listed, "", "--all") + &by_tenant + &select.unwrap_or_default();
+    match errors.filter(|it| !it.is_empty()) {
+        Some(errors) => join([failed::keys(&listed), errors + &totals]),
+        None => failed::keys(&listed) + &totals,
+    }
 }
 
 /// Whether a redrive covers all keys of these totals. An older server says that only of the keys that it lists.
@@ -218,29 +245,6 @@ fn is_redriving(totals: &Value) -> bool {
     let listed =
         requested.filter_map(|it| it["dead_letters"].as_u64()).fold(0, u64::saturating_add);
     totals["dead_letters"] == totals["redriving"].as_u64().unwrap_or(listed)
-}
-
-/// The first keys with dead letters, parked ones first.
-fn failed_keys(listed: &Value) -> String {
-    let groups = items(&listed["groups"]);
-    if groups.is_empty() {
-        return String::new();
-    }
-    let [a, b, c] = ["PARTITION", "OFFSET", "RECORDS"].map(|head| (head, Right));
-    let mut table = Table::new([("FAILED KEY", Left), a, b, c, ("KIND", Left)]);
-    for it in groups {
-        let [partition, offset, records, kind, error] =
-            ["partition", "offset", "dead_letters", "kind", "last_error"]
-                .map(|field| text(&it[field]));
-        let kind = if it["redrive_requested"] == true { kind + ", redriving" } else { kind };
-        table.row(
-            [key_name(&it["key"]), partition, offset, records, kind],
-            vec![format!("last error: {error}")],
-        );
-    }
-    let more = listed["total"].as_u64().unwrap_or_default().saturating_sub(groups.len() as u64);
-    let more = (more > 0).then(|| format!("and {}\n", count(more, "more key")));
-    table.print(None) + &more.unwrap_or_default()
 }
 
 /// The keys that run long or wait for more than a worker, oldest record first.
@@ -256,13 +260,21 @@ fn keys(server: &Server, view: &Value) -> String {
             it["state_age"].as_f64() >= Some(LONG_TURN_SECONDS) || it["attempts"].as_u64() > Some(1)
         }
         "sharing_call" => it["state_age"].as_f64() >= Some(LONG_CALL_SECONDS),
-        "waiting_for_call" => it["last_error"].is_string(),
-        "idle" | "ready" | "waiting" | "not_fetched" | "tenant_limit" => false,
+        "waiting_for_call" | "ready" => it["last_error"].is_string(),
+        "idle" | "waiting" | "not_fetched" | "tenant_limit" => false,
         // Only a record from the future is this young in memory.
         "delayed" => it["head"]["age"].as_f64() == Some(0.0),
         _ => true,
     };
-    let lists = ["handed_over", "blocked", "slowest", "oldest", "at_barrier", "most_backlogged"];
+    let lists = [
+        "handed_over",
+        "blocked",
+        "retrying",
+        "slowest",
+        "oldest",
+        "at_barrier",
+        "most_backlogged",
+    ];
     let mut stuck: Vec<_> =
         lists.iter().flat_map(|list| items(&view[*list])).filter(is_stuck).collect();
     let mut seen = BTreeSet::new();

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
+use procession::{AnyLog, Handle};
 
 use super::keys::has_seen_tenant;
+use super::members;
 use crate::commands::token;
 use crate::error::CliError;
 use crate::output::{info, names};
@@ -41,12 +42,21 @@ impl AdminArgs {
         Ok(())
     }
 
-    /// Serves until the result is dropped.
-    pub(super) fn serve(&self, handle: Handle) -> Result<Option<AdminServer>, CliError> {
+    /// Serves until the result is dropped. `coordinator` lists the members while the consumer is none.
+    pub(super) fn serve(
+        &self,
+        handle: Handle,
+        coordinator: Option<AnyLog>,
+    ) -> Result<Option<AdminServer>, CliError> {
         let Some(address) = &self.admin else { return Ok(None) };
+        let subscription = handle.subscription().to_owned();
         let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| info(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
         admin = admin.cli_hooks(names::key_format().map(ToString::to_string), has_seen_tenant);
+        if let Some(log) = coordinator {
+            let list = move || Box::pin(members::list(log.clone(), subscription.clone())) as _;
+            admin = admin.cli_members(list);
+        }
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }

@@ -88,6 +88,18 @@ impl<'a> Logs<'a> {
         }
     }
 
+    /// A log that can list the members of the subscription. For a pattern, any topic of its cluster can.
+    pub(super) fn coordinator(&self) -> Option<AnyLog> {
+        let is_in_cluster = |location: &Location| match (location, &self.args.log.location) {
+            (Location::Kafka { brokers, .. }, Location::Kafka { brokers: own, .. }) => {
+                brokers == own
+            }
+            _ => false,
+        };
+        let topic = || self.others.iter().find(|(location, _)| is_in_cluster(location));
+        self.sources.first().or_else(topic).map(|(_, log)| log.clone())
+    }
+
     /// `setting` is the flag or key that names the policy.
     pub(super) async fn policy(
         &mut self,

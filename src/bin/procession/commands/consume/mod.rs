@@ -8,6 +8,7 @@ mod http;
 mod keys;
 mod log_name;
 mod logs;
+mod members;
 mod pipe;
 mod processes;
 mod settings;
@@ -116,7 +117,7 @@ async fn consume(
     sources::report_no_match(args, &consumer.handle());
     keys::copy_pauses(&consumer.handle(), config).await?;
     let endpoint = push.as_ref().map(Push::endpoint);
-    let _server = args.admin.serve(consumer.handle())?;
+    let _server = args.admin.serve(consumer.handle(), logs.coordinator())?;
 
     let (handle, running, called) = (consumer.handle(), commands.clone(), endpoint.clone());
     let shut_down = move || {

@@ -44,17 +44,21 @@ impl Kind {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the keys, each with its first error
+    /// List the keys, newest first, each with its first error
     #[command(after_help = "Examples:
   procession parked list --log letters/parked
   procession parked list --log letters/parked --json | jq -r .key
-  procession parked list --log letters/parked --tenant acme")]
+  procession parked list --log letters/parked --tenant acme
+  procession parked list --log letters/parked --error 'answered 422'")]
     List {
         #[command(flatten)]
         log: LetterLog,
         /// List only the keys of this tenant: text, or bytes such as `hex:00ff`
         #[arg(long, value_name = "TENANT", value_parser = names::group)]
         tenant: Option<GroupKey>,
+        /// List only the keys whose error contains this text
+        #[arg(long, value_name = "TEXT", value_parser = names::error_text)]
+        error: Option<String>,
     },
     /// Print a key's records in order, with payloads and errors
     #[command(after_help = "Examples:
@@ -70,6 +74,7 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   procession parked redrive --log letters/parked case-7
   procession parked redrive --log letters/parked --tenant acme
+  procession parked redrive --log letters/parked --error 'answered 422' --dry-run
   procession parked redrive --log letters/parked --all
   procession parked redrive --log letters/parked case-7 --newest")]
     Redrive {
@@ -78,8 +83,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         groups: Groups,
         /// Process only the key's newest record and drop its older ones
-        #[arg(long, conflicts_with_all = ["no_key", "all", "tenant"])]
+        #[arg(long, conflicts_with_all = ["no_key", "all", "tenant", "error"])]
         newest: bool,
+        /// List the keys that would be redriven, and change nothing
+        #[arg(long, conflicts_with = "newest")]
+        dry_run: bool,
     },
     /// Give up a key's records, so that they never run, and let its newer records run
     ///
@@ -161,20 +169,23 @@ pub(crate) struct OneGroup {
 }
 
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(required = true, multiple = true)]
 pub(crate) struct Groups {
     /// The key as `list` prints it: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "KEY")]
+    #[arg(value_name = "KEY", group = "keys")]
     group: Option<KeyName>,
     /// Select the records without a key
-    #[arg(long)]
+    #[arg(long, group = "keys")]
     no_key: bool,
     /// Select every key of this tenant: text, or bytes such as `hex:00ff`
-    #[arg(long, value_name = "TENANT", value_parser = names::group)]
+    #[arg(long, value_name = "TENANT", value_parser = names::group, group = "keys")]
     tenant: Option<GroupKey>,
     /// Select every key that `list` prints
-    #[arg(long)]
+    #[arg(long, group = "keys")]
     all: bool,
+    /// Select only the keys whose error, as `list` prints it, contains this text
+    #[arg(long, value_name = "TEXT", value_parser = names::error_text)]
+    error: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -201,8 +212,15 @@ impl Payload {
 }
 
 /// The groups that a command applies to.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    pub(crate) keys: Keys,
+    /// Leaves only the groups whose error contains this text.
+    pub(crate) error: Option<String>,
+}
+
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Selection {
+pub(crate) enum Keys {
     All,
     Tenant(GroupKey),
     /// `None` selects the records without a key.
@@ -211,16 +229,17 @@ pub(crate) enum Selection {
 
 impl From<OneGroup> for Selection {
     fn from(one: OneGroup) -> Self {
-        Self::Group(one.group)
+        Self { keys: Keys::Group(one.group), error: None }
     }
 }
 
 impl From<Groups> for Selection {
     fn from(many: Groups) -> Self {
-        match many.tenant {
-            Some(tenant) => Self::Tenant(tenant),
-            None if many.all => Self::All,
-            None => Self::Group(many.group),
-        }
+        let keys = match many.tenant {
+            Some(tenant) => Keys::Tenant(tenant),
+            None if many.no_key || many.group.is_some() => Keys::Group(many.group),
+            None => Keys::All,
+        };
+        Self { keys, error: many.error }
     }
 }

@@ -1,11 +1,13 @@
-//! The read-only commands: `list` and `show`.
+//! The read-only commands: `list`, `show`, and the dry run of `redrive`.
 
+use std::cmp::Reverse;
 use std::time::SystemTime;
 
 use procession::{GroupLetters, Letter, Letters, Timestamp};
 
-use super::args::{Kind, LetterLog, Selection};
+use super::args::{Keys, Kind, LetterLog, Selection};
 use super::open;
+use super::sources::redrivable;
 use crate::error::CliError;
 use crate::location::Location;
 use crate::output::table::Side::{Left, Right};
@@ -21,9 +23,38 @@ pub(super) async fn list(
 ) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(at).await?);
     let list = open::select(&letters, kind, at, selection).await?;
+    Ok(print_groups(at, selection, &list, json))
+}
+
+/// The list of the groups that a redrive would select. Fails where the redrive would be refused.
+pub(super) async fn plan_redrive(
+    kind: Kind,
+    at: &LetterLog,
+    selection: &Selection,
+    json: bool,
+) -> Result<String, CliError> {
+    let letters = Letters::new(open::read_only(at).await?);
+    let (list, left) =
+        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
+    let groups = print_groups(at, selection, &list, json);
+    Ok(match json {
+        true => groups,
+        false => format!("{groups}dry run{left}; to redrive them, omit --dry-run\n"),
+    })
+}
+
+/// `list` is sorted by origin. JSON keeps that order, which scripts may rely on.
+fn print_groups(
+    at: &LetterLog,
+    selection: &Selection,
+    list: &[GroupLetters],
+    json: bool,
+) -> String {
     if json {
-        return Ok(list.iter().map(json::group).collect());
+        return list.iter().map(json::group).collect();
     }
+    let mut newest_first = Vec::from_iter(list);
+    newest_first.sort_by_key(|entry| Reverse((entry.head.at, entry.first)));
     let mut table = Table::new([
         ("KEY", Left),
         ("KIND", Left),
@@ -35,7 +66,7 @@ pub(super) async fn list(
         ("AGE", Right),
         ("ERROR", Left),
     ]);
-    for entry in &list {
+    for entry in newest_first {
         let head = &entry.head;
         let state = match (entry.is_source_replaced(), entry.ordered) {
             (true, _) => ", source replaced",
@@ -53,18 +84,19 @@ pub(super) async fn list(
             age(head.at),
             names::escaped(head.error.as_deref().unwrap_or_default()),
         ];
-        let tenant = entry.tenant.as_ref().filter(|_| *selection == Selection::All);
+        let tenant = entry.tenant.as_ref().filter(|_| selection.keys == Keys::All);
         table.row(
             row,
             tenant
                 .map(|it| format!("tenant \"{}\"", open::tenant_name(it)))
                 .into_iter()
-                .chain(source(at, entry, &list))
+                .chain(source(at, entry, list))
                 .collect(),
         );
     }
-    let total = phrases::records(&list);
-    Ok(format!("{}{total} in {}\n", table.print(width()), phrases::count(list.len() as u64, "key")))
+    let (total, keys) = (phrases::records(list), phrases::count(list.len() as u64, "key"));
+    // The part of an error that tells it from others, such as a status code, can be anywhere in it.
+    format!("{}{total} in {keys}\n", table.print_whole(width()))
 }
 
 /// A group's records in order, with payloads and errors.

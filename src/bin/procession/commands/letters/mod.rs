@@ -6,21 +6,25 @@ mod inspect;
 mod open;
 mod sources;
 
-use self::args::Selection;
 pub(crate) use self::args::{Command, Kind};
+use self::args::{Keys, Selection};
 use crate::error::CliError;
 use crate::output::Output;
 
 pub(crate) async fn run(kind: Kind, command: Command, out: Output) -> Result<(), CliError> {
     let change = match command {
-        Command::List { log, tenant } => {
-            let selection = tenant.map_or(Selection::All, Selection::Tenant);
+        Command::List { log, tenant, error } => {
+            let selection = Selection { keys: tenant.map_or(Keys::All, Keys::Tenant), error };
             return out.print(&inspect::list(kind, &log, &selection, out.is_json()).await?);
         }
         Command::Show { log, group } => {
             return out.print(&inspect::show(kind, &log, &group.into(), out.is_json()).await?);
         }
-        Command::Redrive { log, groups, newest: true } => {
+        Command::Redrive { log, groups, dry_run: true, .. } => {
+            let plan = inspect::plan_redrive(kind, &log, &groups.into(), out.is_json()).await?;
+            return out.print(&plan);
+        }
+        Command::Redrive { log, groups, newest: true, .. } => {
             change::redrive_newest(kind, &log, &groups.into()).await?
         }
         Command::Redrive { log, groups, .. } => change::redrive(kind, &log, &groups.into()).await?,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use procession::{AnyLog, GroupKey, GroupLetters, Letters, Log};
 use procession_core::production::holds_letters;
 
-use super::args::{Kind, LetterLog, Selection};
+use super::args::{Keys, Kind, LetterLog, Selection};
 use crate::error::CliError;
 use crate::location::{IfMissing, Readable, migrate_if_unreadable, open_for_writing};
 use crate::output::names;
@@ -41,17 +41,19 @@ pub(super) async fn select(
     at: &LetterLog,
     selection: &Selection,
 ) -> Result<Vec<GroupLetters>, CliError> {
-    let mut list = match selection {
-        Selection::Tenant(tenant) => letters.of_tenant(tenant.clone()).list().await?,
-        Selection::All | Selection::Group(_) => letters.list().await?,
+    let Selection { keys, error } = selection;
+    let letters = error.as_ref().map_or_else(|| letters.clone(), |text| letters.with_error(text));
+    let mut list = match keys {
+        Keys::Tenant(tenant) => letters.of_tenant(tenant.clone()).list().await?,
+        Keys::All | Keys::Group(_) => letters.list().await?,
     };
-    match selection {
-        Selection::Group(Some(name)) => {
+    match keys {
+        Keys::Group(Some(name)) => {
             name.bytes()?;
             list.retain(|entry| entry.group.as_ref().is_some_and(|key| name.matches(key)));
         }
-        Selection::Group(None) => list.retain(|entry| entry.group.is_none()),
-        Selection::All | Selection::Tenant(_) => {}
+        Keys::Group(None) => list.retain(|entry| entry.group.is_none()),
+        Keys::All | Keys::Tenant(_) => {}
     }
     list.retain(|entry| at.selects(entry));
     let (selected, others): (Vec<_>, _) = list.into_iter().partition(|of| kind.has(of.kind));
@@ -59,12 +61,12 @@ pub(super) async fn select(
         return Ok(selected);
     }
     let (word, other) = (kind.word(), kind.other().word());
-    let mut message = match selection {
-        Selection::All => format!("no {} in this log", kind.plural()),
-        Selection::Tenant(tenant) => {
+    let mut message = match keys {
+        Keys::All => format!("no {} in this log", kind.plural()),
+        Keys::Tenant(tenant) => {
             format!("no {} of tenant \"{}\" in this log", kind.plural(), tenant_name(tenant))
         }
-        Selection::Group(group) => {
+        Keys::Group(group) => {
             let name = group.as_ref().map_or_else(|| names::quoted(None), ToString::to_string);
             format!("no {} of {name} in this log", kind.plural())
         }
@@ -72,18 +74,24 @@ pub(super) async fn select(
     if let Some(source) = &at.source {
         message += &format!(" from the source {source:?}");
     }
-    match (selection, others.is_empty()) {
+    if let Some(text) = error {
+        message += &format!(" with an error that contains {text:?}");
+    }
+    match (keys, others.is_empty()) {
         (_, false) => {
             message +=
                 &format!("; for its {}, run `procession {other} list`", kind.other().plural());
         }
-        (Selection::Group(_), true) => {
+        _ if error.is_some() => {
+            message += &format!("; run `procession {word} list` to see the errors");
+        }
+        (Keys::Group(_), true) => {
             message += &format!("; run `procession {word} list` to see its keys");
         }
-        (Selection::Tenant(_), true) => {
+        (Keys::Tenant(_), true) => {
             message += &format!("; run `procession {word} list` to see its tenants");
         }
-        (Selection::All, true) => {}
+        (Keys::All, true) => {}
     }
     Err(message.into())
 }
