@@ -286,3 +286,136 @@ pub(crate) const fn sample_below(count: u64, taken: &mut u32) -> u64 {
     *taken = taken.wrapping_add(1);
     ((count as u128 * fraction as u128) >> 32) as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Nanos = 1_000_000;
+    const SECOND: Nanos = 1_000 * MS;
+    const CONSUMER: CircuitRules = CircuitRules {
+        min_groups: 10,
+        probe_every: 200 * MS,
+        backs_off: false,
+        tenant: 0,
+        give_up_after: None,
+    };
+    const TENANT: CircuitRules = CircuitRules { backs_off: true, ..CONSUMER };
+    const FIRST: CircuitFailure<'_> = CircuitFailure {
+        is_down: false,
+        is_first: true,
+        is_common: false,
+        is_exhausted: false,
+        error: "500",
+    };
+    const DOWN: CircuitFailure<'_> = CircuitFailure { is_down: true, error: "refused", ..FIRST };
+
+    /// A breaker that an outage has opened at the time 0.
+    fn open(rules: CircuitRules) -> Circuit {
+        let mut circuit = Circuit::default();
+        circuit.failed(DOWN, false, rules, 0);
+        circuit
+    }
+
+    #[test]
+    fn it_opens_when_the_service_is_down_or_many_tenants_fail() {
+        let common = CircuitFailure { is_common: true, ..FIRST };
+        for (failure, error, is_weak) in
+            [(FIRST, None, false), (DOWN, Some("refused"), false), (common, Some("500"), true)]
+        {
+            let mut circuit = Circuit::default();
+            circuit.failed(failure, true, TENANT, 0);
+            assert_eq!((circuit.error(), circuit.is_weak()), (error, is_weak));
+        }
+    }
+
+    #[test]
+    fn after_an_outage_a_failure_closes_it_only_once_every_group_was_tried() {
+        for has_untried in [true, false] {
+            let mut circuit = open(CONSUMER);
+            circuit.failed(FIRST, has_untried, CONSUMER, SECOND);
+            assert_eq!(circuit.is_open(), has_untried);
+        }
+    }
+
+    #[test]
+    fn probes_are_an_interval_apart_and_alternate_between_the_newest_and_the_oldest() {
+        let mut circuit = open(CONSUMER);
+        for (at, is_oldest) in [(200 * MS, false), (400 * MS, true), (600 * MS, false)] {
+            assert_eq!((circuit.not_before(true), circuit.probes_oldest()), (at, is_oldest));
+            circuit.started(at);
+        }
+    }
+
+    #[test]
+    fn a_tenants_probes_back_off_but_only_a_little_while_a_group_is_untried() {
+        for (at, has_untried, interval) in [
+            (SECOND, false, 200 * MS),
+            (80 * SECOND, false, 10 * SECOND),
+            (3_600 * SECOND, false, 30 * SECOND),
+            (3_600 * SECOND, true, 800 * MS),
+        ] {
+            let mut circuit = open(TENANT);
+            circuit.started(at);
+            assert_eq!(circuit.not_before(has_untried), at + interval);
+        }
+    }
+
+    #[test]
+    fn each_success_lets_two_turns_start_at_once() {
+        let mut circuit = open(CONSUMER);
+        assert!(!circuit.succeeded(Some(64), MS));
+        for _ in 0..2 {
+            assert_eq!(circuit.not_before(true), 0);
+            circuit.started(MS);
+        }
+        assert!(circuit.awaits_probe());
+    }
+
+    #[test]
+    fn enough_successes_close_it_and_so_do_two_that_are_five_seconds_apart() {
+        for (enough, second_at, closes) in [
+            (Some(2), 0, true),
+            (Some(64), 4 * SECOND, false),
+            (Some(64), 5 * SECOND, true),
+            (None, 60 * SECOND, false),
+        ] {
+            let mut circuit = open(CONSUMER);
+            assert!(!circuit.succeeded(enough, 0));
+            assert_eq!(
+                (circuit.succeeded(enough, second_at), circuit.is_open()),
+                (closes, !closes)
+            );
+        }
+    }
+
+    #[test]
+    fn it_gives_up_until_the_next_probe_and_a_success_starts_the_time_again() {
+        let mut circuit = open(CircuitRules { give_up_after: Some(60 * SECOND), ..CONSUMER });
+        assert!(!circuit.give_up(HashMap::new, 59 * SECOND));
+        assert!(circuit.give_up(HashMap::new, 60 * SECOND));
+        assert_eq!(circuit.gives_up_until(), 60 * SECOND + 200 * MS);
+        circuit.succeeded(None, 61 * SECOND);
+        assert_eq!(circuit.gives_up_until(), 0);
+        assert!(!circuit.give_up(HashMap::new, 120 * SECOND));
+    }
+
+    #[test]
+    fn after_a_restart_the_outage_counts_from_the_next_probe() {
+        let mut circuit = open(CircuitRules { give_up_after: Some(60 * SECOND), ..CONSUMER });
+        circuit.restart();
+        circuit.started(100 * SECOND);
+        assert!(!circuit.give_up(HashMap::new, 159 * SECOND));
+        assert!(circuit.give_up(HashMap::new, 160 * SECOND));
+    }
+
+    #[test]
+    fn with_give_up_after_a_tenant_without_successes_is_down_after_20_seconds() {
+        let rules = CircuitRules { give_up_after: Some(3_600 * SECOND), ..TENANT };
+        let mut circuit = Circuit::default();
+        for (at, is_open) in [(0, false), (19 * SECOND, false), (20 * SECOND, true)] {
+            circuit.failed(FIRST, false, rules, at);
+            assert_eq!(circuit.is_open(), is_open);
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use super::dependency::{Call, Stamp};
+use super::dependency::{Call, Pair, Stamp};
 use super::handovers::RunningTurn;
 use super::turn_map::TurnMap;
 use crate::consumer::report::{GroupCondition, Warning};
@@ -85,7 +85,12 @@ impl RunningTurns {
     }
 
     /// These turns share a call from now on. Returns true if the driver must set its timer.
-    pub(super) fn begin_call(&mut self, turns: &[Turn], successes: [u32; 2], now: Instant) -> bool {
+    pub(super) fn begin_call(
+        &mut self,
+        turns: &[Turn],
+        successes: Pair<u32>,
+        now: Instant,
+    ) -> bool {
         for turn in turns {
             if let Some(it) = self.turns.get_mut(turn.id()) {
                 (it.since, it.call_turns, it.stamp.successes) =

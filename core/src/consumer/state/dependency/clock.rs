@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::pair::Pair;
+
 /// A stopwatch that runs while the dependency is down, or has asked for a wait.
 #[derive(Default)]
 pub(super) struct Standstill {
@@ -13,14 +15,15 @@ pub(super) struct Standstill {
 
 /// A reading of the consumer's [`Standstill`], and of a tenant's.
 #[derive(Clone, Copy, Default)]
-pub(in crate::consumer::state) struct Stopped(pub(super) [Duration; 2]);
+pub(in crate::consumer::state) struct Stopped(pub(super) Pair<Duration>);
 
 impl Stopped {
     /// Moves to the reading `to`, and returns the time stopped since the previous one. The consumer's and the tenant's
     /// periods mostly overlap, so this is the larger difference and not the sum.
     pub(in crate::consumer::state) fn advance(&mut self, to: Self) -> Duration {
-        let from = std::mem::replace(self, to);
-        to.0[0].saturating_sub(from.0[0]).max(to.0[1].saturating_sub(from.0[1]))
+        let Self(from) = std::mem::replace(self, to);
+        let Self(to) = to;
+        to.consumer.saturating_sub(from.consumer).max(to.tenant.saturating_sub(from.tenant))
     }
 }
 

@@ -18,8 +18,9 @@ const SPAN: u64 = 8;
 /// While half of the records fail, this many successes in a row practically never occur.
 const SPAN_MAX: u64 = 32;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
+    #[default]
     Up,
     Degraded,
     Down,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::limit::{Pushback, SHORT_PARTS};
-use super::{Call, Dependency, RECENT};
+use super::{Call, Dependency, Pair, RECENT};
 use crate::consumer::report::Warning;
 use crate::runtime::later;
 use crate::types::{GroupCursor, GroupKey};
@@ -27,9 +27,9 @@ impl Dependency {
         &mut self,
         turns: usize,
         tenant: Option<&GroupKey>,
-    ) -> [u32; 2] {
+    ) -> Pair<u32> {
         self.bulk_turns = self.bulk_turns.max(turns);
-        [None, tenant].map(|it| self.caller(it).map_or(0, |it| it.limit.successes()))
+        self.pair(tenant, |it| it.limit.successes())
     }
 
     /// How long to delay a group whose record has timed out before, if such records already use their share of the
@@ -59,16 +59,18 @@ impl Dependency {
         self.timed_out_took = timeout;
         let accepted =
             |name, successes| self.caller(name)?.limit.accepted_at_timeout(since, successes, now);
-        let mut limits =
-            [accepted(None, call.stamp.successes[0]), accepted(tenant, call.stamp.successes[1])];
+        let mut limits = Pair {
+            consumer: accepted(None, call.stamp.successes.consumer),
+            tenant: accepted(tenant, call.stamp.successes.tenant),
+        };
         if let Some(tenant) = tenant {
-            limits[0].take_if(|_| !self.is_shared_timeout(tenant, since, now));
+            limits.consumer.take_if(|_| !self.is_shared_timeout(tenant, since, now));
             // Lower only one of the two limits. Both together would leave the service idle.
-            limits[1] = limits[1].filter(|_| limits[0].is_none());
+            limits.tenant = limits.tenant.filter(|_| limits.consumer.is_none());
         }
         let is_new = self.places(None).is_none() && self.places(tenant).is_none();
-        for (caller, turns) in self.callers(tenant).zip(limits) {
-            if let Some(turns) = turns {
+        for (level, caller) in self.levels(tenant) {
+            if let Some(turns) = *limits.at(level) {
                 caller.limit.lower(turns, Pushback::Timeout(timeout), now);
             }
         }

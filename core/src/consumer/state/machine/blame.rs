@@ -67,8 +67,12 @@ impl State {
         let is_first = is_counted && !self.dependency.has_failed(group);
         let failed = Failed { partition, group, failure, error, is_last_attempt, oldest_other };
         let was_repeated = self.dependency.is_repeated(group);
-        let repeat = if is_counted { self.dependency.failed(&mut call, failed, now) } else { None };
-        if repeat.is_some() && !was_repeated {
+        let facts = match is_counted {
+            true => self.dependency.failed(&mut call, failed, now),
+            false => self.dependency.facts(tenant),
+        };
+        let is_repeated = facts.repeat_after().is_some();
+        if is_repeated && !was_repeated {
             effects.warnings.push(Warning::KeepsFailing {
                 partition,
                 offset,
@@ -80,31 +84,26 @@ impl State {
                 ),
             });
         }
-        let is_down = self.dependency.is_down(tenant);
-        let is_exhausted = is_last_attempt && repeat.is_none();
         let failure = CircuitFailure {
-            is_down,
+            is_down: facts.is_down(),
             is_first,
             is_common: self.admission.do_many_fail(),
-            is_exhausted,
+            is_exhausted: is_last_attempt && !is_repeated,
             error,
         };
         let was_open = self.update_circuits(running.id, tenant, failure, now, effects);
         if was_open && self.give_up(running, error, now, effects) {
             return Blame::GivenUp;
         }
-        if is_down || self.dependency.is_down(None) {
+        if facts.is_down() || facts.is_consumer_down() {
             self.note_wait(running.id, now, now, effects);
         }
-        // The breaker that is open now paces the retry.
-        if is_down || self.admission.is_circuit_open() && self.dependency.is_down(None) {
-            return Blame::Outage;
-        }
-        if attempt > 1 || repeat.is_some() {
+        let verdict = facts.verdict(self.admission.is_circuit_open());
+        if verdict != Blame::Outage && (attempt > 1 || is_repeated) {
             // The executor may hold too few groups to open the breaker, or to succeed.
             self.read_for_probes(effects);
         }
-        repeat.map_or(Blame::Record, Blame::Undecided)
+        verdict
     }
 
     /// The latest failure, if the whole consumer waits for an outage.
