@@ -295,7 +295,8 @@ impl Turn {
         &self.records.as_slice()[0]
     }
 
-    /// The head record's identity: the key for idempotent effects.
+    /// The head record's identity. Use it together with the record's [`log_time`](Stored::log_time) as the key for
+    /// idempotent effects, because a restored log reuses ids.
     #[must_use]
     pub fn record_id(&self) -> RecordId {
         RecordId::new(self.log, self.partition().partition, self.offset())
@@ -307,8 +308,8 @@ impl Turn {
         self.records().iter().map(move |stored| RecordId::new(self.log, partition, stored.offset))
     }
 
-    /// The head record's position in its partition. A recreated log reuses offsets, so deduplicate by
-    /// [`record_id`](Self::record_id).
+    /// The head record's position in its partition. A recreated log reuses offsets, so deduplicate as
+    /// [`record_id`](Self::record_id) says.
     #[must_use]
     #[inline]
     pub fn offset(&self) -> Offset {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{LogUuid, Offset, Partition};
 
-/// Identifies a record among those of all logs. Use it as the key for idempotent effects.
+/// Identifies a record among those of all logs. With the record's `log_time`, it is the key for idempotent effects.
 ///
 /// It is the same for every subscription, and after a retry, a redelivery or a redrive. A recreated
 /// log or topic reuses partitions and offsets, but has a new [`LogUuid`].
