@@ -123,6 +123,8 @@ struct Symptoms {
 #[derive(Clone, Copy)]
 enum Postponed {
     Record,
+    /// The record is a suspect of a crash, and its retry time limit keeps running.
+    Suspect,
     Tenant,
     /// The turn's bulk call has failed, and may have asked its whole tenant to wait.
     WithBulk {
@@ -294,6 +296,18 @@ impl Failure {
         self
     }
 
+    /// For HTTP push: postpones a record that may crash the service. The group's status shows `reason`, the retry time
+    /// limit keeps running, and [`Handle::retry_blocked`](crate::Handle::retry_blocked) ends the wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn postpone_suspect(reason: &str, delay: Duration) -> Self {
+        Self { postponed: Some(Postponed::Suspect), ..Self::transient(reason).retry_after(delay) }
+    }
+
+    pub(crate) const fn postpones_suspect(&self) -> bool {
+        matches!(self.postponed, Some(Postponed::Suspect))
+    }
+
     /// Marks a transient failure as a timeout of the handler's own client. With a
     /// [circuit breaker](crate::CircuitBreaker), it then lowers the concurrency as an expired
     /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) does.
@@ -315,8 +329,11 @@ impl Failure {
         Self { error: reason.into(), symptoms, ..Self::postpone(delay) }
     }
 
-    /// The reason from [`postpone_for`](Self::postpone_for).
+    /// The reason from [`postpone_for`](Self::postpone_for) or [`postpone_suspect`](Self::postpone_suspect).
     pub(crate) fn postponed_for(&self) -> Option<String> {
+        if self.postpones_suspect() {
+            return Some(self.error.to_string());
+        }
         self.error.downcast_ref::<crate::Error>().map(ToString::to_string)
     }
 

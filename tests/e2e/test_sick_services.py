@@ -1,6 +1,6 @@
 """Pushes to slow, dead or crashing services: nginx, gunicorn, Express and FastAPI in their default settings.
 
-The tests mostly wait. With `-n 12` they run at once, for about six minutes.
+The tests mostly wait. With `-n 12` they run at once, for about 20 minutes.
 """
 
 import json
@@ -237,13 +237,13 @@ def test_another_member_takes_over_from_a_dead_service(run: Run, source: str) ->
     print(f"taken over in {took:.0f} s, and joined again")
 
 
-def beside_good_keys(run: Run, bad: list[str], port: int) -> Sidecar:
+def beside_good_keys(run: Run, bad: list[str], port: int, within: float = 300) -> Sidecar:
     """Sends a good record every 2 s, and restarts the service 3 s after a crash."""
     service, good = express(run, port), 20
     send(run, "log", [*bad, *(f"first-{n}" for n in range(good))])
     sidecar, started = Sidecar(run, "log", run.port, "--park", "parked"), time.monotonic()
     while sidecar.count("records_parked") < len(bad) or not service.is_running():
-        assert time.monotonic() - started < 300, "expected the bad keys to be parked"
+        assert time.monotonic() - started < within, "expected the bad keys to be parked"
         send(run, "log", ["good"])
         good += 1
         time.sleep(2)
@@ -260,11 +260,13 @@ def test_keys_that_always_get_504_are_parked(run: Run) -> None:
 
 
 def test_a_record_that_crashes_the_service_is_parked(run: Run) -> None:
-    sidecar = beside_good_keys(run, ["crash"], run.port)
+    # It waits about a minute after each of five crashes.
+    sidecar = beside_good_keys(run, ["crash"], run.port, within=600)
     assert "key crash, offset" in sidecar.process.errors(), "expected a message that names the key"
 
 
 def test_a_record_that_crashes_the_service_behind_nginx_is_parked(run: Run) -> None:
     port = run.free_port()
     nginx(run, port)
-    beside_good_keys(run, ["crash"], port)
+    # Each crash is an outage, so its last attempt can be repeated for 15 minutes.
+    beside_good_keys(run, ["crash"], port, within=1800)

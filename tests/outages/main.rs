@@ -9,8 +9,14 @@ mod logs;
 #[path = "../support/mod.rs"]
 mod support;
 
+#[path = "../../src/bin/procession/commands/consume/http/crashes.rs"]
+#[allow(dead_code, reason = "the CLI uses the rest")]
+mod suspects;
+
 mod blame;
 mod breaker;
+mod crashes;
+mod hung_tenants;
 mod incident;
 mod service;
 mod table;

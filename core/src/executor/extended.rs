@@ -47,6 +47,7 @@ extended_executor! {
     fn explain_claim(self: &Self, claim: Claim) -> Option<PartitionExplain>;
     fn head_time(self: &Self, scope: &Scope) -> Option<Timestamp>;
     fn oldest_not_stopped(self: &Self, claim: Claim, oldest: Offset) -> Option<Offset>;
+    fn end_back_off(self: &mut Self, scope: &Scope) -> bool;
 
     // The windows of a bulk handler.
     fn set_window(self: &mut Self, records_max: u32, time: Duration);

@@ -213,3 +213,47 @@ fn a_record_that_crashes_the_service_is_parked() {
     wait_until(|| parked_keys(&folder) == ["bad"]);
     assert_eq!(server.requests().len(), 8);
 }
+
+#[test]
+fn a_record_that_has_crashed_the_service_three_times_is_named_and_waits_until_a_retry() {
+    for batch in ["", "--http-batch 10"] {
+        let (folder, (crash, crashes)) = (Folder::new(), mpsc::channel::<mpsc::Sender<()>>());
+        let mut server = Server::start(move |_| {
+            let (is_down, waits) = mpsc::channel();
+            crash.send(is_down).unwrap();
+            _ = waits.recv();
+            Reply::Close
+        });
+        folder.send("log", &[("bad", "1")]);
+        folder.write("c.toml", "retry_for = \"10m\"");
+        let options = format!("--park parked --config c.toml {ADMIN} {batch}");
+        let sidecar = Sidecar::start(&folder, &consume(&server, &options));
+        let url = sidecar.wait_for("admin: ");
+        let admin = |command: &str| folder.run(&format!("admin --url {url} {command}"));
+        for times in 1..=3 {
+            let is_down = crashes.recv_timeout(Duration::from_secs(60)).unwrap();
+            wait_until(|| sidecar.messages().matches("accepts connections").count() >= times);
+            server.down();
+            drop(is_down);
+            wait_until(|| sidecar.messages().matches("waiting for http").count() >= times);
+            if times < 3 {
+                server.up();
+            }
+        }
+        // The wait grows with the time that the service is down.
+        let due_in = || {
+            let answer = sidecar.get("/api/explain?key=bad");
+            let rest = answer.split_once("\"due_in\":").map_or("", |it| it.1);
+            rest.split([',', '}']).next().unwrap().parse().unwrap_or(0.0)
+        };
+        wait_until(|| due_in() > 10.0);
+        server.up();
+        wait_until(|| sidecar.messages().matches("accepts connections").count() >= 4);
+        for view in [admin("status").out, admin("explain bad").out] {
+            assert!(view.contains("bad") && view.contains("has gone down 3 times"), "{view}");
+        }
+        assert_eq!(server.requests().len(), 3);
+        admin("retry bad").ok();
+        server.wait_for(4);
+    }
+}

@@ -171,8 +171,9 @@ impl Engine {
         }
         let offset = running.offset_of(running.records_done(&failure));
         let reason = failure.postponed_for();
-        let restarts_at = (!failure.postpones_tenant()).then(|| later(now, delay));
-        self.locked(|state| state.postponed(running, offset, restarts_at, reason));
+        let is_suspect = failure.postpones_suspect();
+        let restarts_at = (!failure.postpones_tenant() && !is_suspect).then(|| later(now, delay));
+        self.locked(|state| state.postponed(running, offset, restarts_at, reason, is_suspect));
         running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
     }
 

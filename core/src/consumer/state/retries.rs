@@ -7,7 +7,7 @@ use super::dependency::Stopped;
 use crate::consumer::attempt::{Attempt, NextRetry, WARN_AFTER};
 use crate::executor::{Scope, Turn, TurnId};
 use crate::runtime::later;
-use crate::types::{Claim, Offset};
+use crate::types::{Claim, GroupKey, Offset};
 
 type RecordKey = (Claim, Offset);
 
@@ -26,6 +26,8 @@ pub(super) struct Postponed {
     pub(super) reason: Option<String>,
     /// Its bulk call has failed, so the handler has not postponed this record itself.
     pub(super) is_with_bulk: bool,
+    /// It may have crashed the service. An operator can end this wait.
+    pub(super) is_suspect: bool,
 }
 
 struct Failing {
@@ -135,6 +137,16 @@ impl Retries {
 
     pub(super) fn postponed(&self) -> impl Iterator<Item = &Scope> {
         self.postponed.keys()
+    }
+
+    /// The groups of a key that wait because they may have crashed the service.
+    pub(super) fn suspects_with(&self, key: &GroupKey) -> Vec<Scope> {
+        let suspects = self.postponed.iter().filter(|(_, it)| it.is_suspect);
+        suspects
+            .map(|(scope, _)| scope)
+            .filter(|it| it.key.as_ref() == Some(key))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn is_postponed(&self, scope: &Scope) -> bool {

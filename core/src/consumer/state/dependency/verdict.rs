@@ -5,10 +5,11 @@
 //! - Both are up, and were up when the turn started: the record goes to the failure policy.
 //! - One is down: the attempt is repeated without limit.
 //! - One is degraded, or other turns may have kept the service too busy for this record: the attempt is repeated for up
-//!   to [`PATIENCE`].
+//!   to [`PATIENCE`]. The same holds within [`RECENT`] of an outage that the record has been through.
 
 use std::time::Duration;
 
+use super::RECENT;
 use super::condition::State;
 use super::pair::Pair;
 use crate::consumer::state::admission::Blame;
@@ -35,6 +36,8 @@ pub(in crate::consumer::state) struct Facts {
 pub(super) struct LastAttempt {
     /// The service was up for the consumer and for the tenant when the turn started.
     pub(super) was_up: bool,
+    /// How long ago the service was last down, if the record had failed by then.
+    pub(super) since_outage: Option<Duration>,
     /// The turn was a first attempt, and has timed out.
     pub(super) is_first_timeout: bool,
     /// The turn has timed out under a lowered limit, and no later turn has succeeded.
@@ -81,7 +84,7 @@ impl Facts {
         let last = self.last_attempt?;
         let may_be_innocent = match self.states.consumer.max(self.states.tenant) {
             State::Down => true,
-            State::Up if last.was_up && !last.is_crowded_out() => false,
+            State::Up if last.was_up && !last.may_flap() && !last.is_crowded_out() => false,
             State::Up | State::Degraded => last.degraded_for < PATIENCE && !last.is_at_end,
         };
         let is_given_up = last.give_up_after.is_some_and(|time| last.waited >= time);
@@ -91,6 +94,11 @@ impl Facts {
 }
 
 impl LastAttempt {
+    /// After an outage, retries fill the queue. The conditions ignore those, and so notice the next outage late.
+    fn may_flap(&self) -> bool {
+        self.since_outage.is_some_and(|time| time < RECENT)
+    }
+
     /// Whether the record may have failed only because other turns kept the service busy. The conditions count the
     /// timeout of a first attempt, but ignore retries.
     const fn is_crowded_out(&self) -> bool {
@@ -153,6 +161,15 @@ mod tests {
     #[test]
     fn a_last_attempt_that_started_in_an_outage_is_repeated() {
         assert_eq!(verdict(Up, Up, LastAttempt { was_up: false, ..last() }), REPEAT);
+    }
+
+    #[test]
+    fn a_record_that_has_been_through_an_outage_is_repeated_for_two_minutes_after_it() {
+        let after = |time| LastAttempt { since_outage: Some(time), ..last() };
+        assert_eq!(verdict(Up, Up, after(2 * MINUTE - SECOND)), REPEAT);
+        assert_eq!(verdict(Up, Up, after(2 * MINUTE)), POLICY);
+        let for_long = LastAttempt { degraded_for: 15 * MINUTE, ..after(SECOND) };
+        assert_eq!(verdict(Up, Up, for_long), POLICY);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{DivertWrite, WriteEnd, WriteResult, Written};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Rest, Scope, Turn, Verdict};
+use crate::executor::{ExtendedExecutor, Rest, Scope, Turn, Verdict};
 use crate::failure::Failure;
 use crate::types::{AbsentKey, GroupKey, LetterKind, Offset, PartitionId};
 
@@ -92,7 +92,7 @@ impl State {
         }
     }
 
-    /// Retries the blocked groups of a key. Returns whether there were any.
+    /// Retries the blocked groups of a key, and those that wait as suspects of a crash. Returns whether there were any.
     pub(crate) fn unblock(&mut self, group: &GroupKey, effects: &mut Effects) -> bool {
         let scopes = self.waits.blocked_with(group);
         if !scopes.is_empty() {
@@ -104,8 +104,14 @@ impl State {
         self.update_holds(&scopes);
         scopes.iter().for_each(|scope| self.assignment.reopen(scope.partition));
         self.count_blocked();
-        effects.wake_workers |= !scopes.is_empty();
-        !scopes.is_empty()
+        let mut is_changed = !scopes.is_empty();
+        if let Some(executor) = self.executor.extended_mut() {
+            for scope in self.retries.suspects_with(group) {
+                is_changed |= executor.end_back_off(&scope);
+            }
+        }
+        effects.wake_workers |= is_changed;
+        is_changed
     }
 
     /// Not called when a partition is released, so that the final summary still counts its groups.

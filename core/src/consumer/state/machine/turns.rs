@@ -346,6 +346,7 @@ impl State {
         offset: Offset,
         restarts_at: Option<Instant>,
         reason: Option<String>,
+        is_suspect: bool,
     ) {
         if self.assignment.owns(running.claim) {
             let key = running.group.as_ref().map(GroupKey::detached);
@@ -354,7 +355,7 @@ impl State {
                 self.retries.restart_one((running.claim, offset), at);
             }
             self.failed_groups.remove_waiting(&scope);
-            self.retries.postpone(scope, Postponed { reason, is_with_bulk: false });
+            self.retries.postpone(scope, Postponed { reason, is_with_bulk: false, is_suspect });
             if let Some(executor) = self.executor.extended_mut() {
                 executor.tenant_turn_postponed(running.id);
             }
@@ -365,8 +366,8 @@ impl State {
     pub(crate) fn postponed_with_bulk(&mut self, running: &Running, reason: String) {
         if self.assignment.owns(running.claim) {
             let key = running.group.as_ref().map(GroupKey::detached);
-            let postponed =
-                Postponed { reason: Some(reason).filter(|it| !it.is_empty()), is_with_bulk: true };
+            let reason = Some(reason).filter(|it| !it.is_empty());
+            let postponed = Postponed { reason, is_with_bulk: true, is_suspect: false };
             self.retries.postpone(Scope { partition: running.claim.partition, key }, postponed);
         }
     }

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
-use super::Tenants;
 use super::outage::Outage;
 use super::share::average;
+use super::{HUNG_AFTER, Tenants};
 use crate::executor::chains::Chains;
 use crate::executor::chains::plan::tuning::STUCK_AFTER;
 use crate::executor::{
@@ -185,10 +185,15 @@ impl Chains {
         let tenant = &mut tenants.all[id as usize];
         tenant.share.ended(now - since, now);
         tenant.successes = if succeeded { tenant.successes.saturating_add(1) } else { 0 };
-        tenant.has_hung = !succeeded && now - since >= STUCK_AFTER;
         if succeeded {
             tenant.doubted_until = 0;
+            tenant.succeeded_at = now;
+            tenant.failed_for = 0;
+        } else {
+            let wasted = now - since.max(tenant.succeeded_at);
+            tenant.failed_for = tenant.failed_for.saturating_add(wasted);
         }
+        tenant.has_hung = now - since >= STUCK_AFTER && tenant.failed_for >= HUNG_AFTER;
         tenants.outage.iter_mut().filter(|_| succeeded).for_each(Outage::succeeded);
         tenants.estimate = average(tenants.estimate, now - since);
         // Not the tenant's own limit: under a low one, its failing groups would reopen the breaker after a few turns.

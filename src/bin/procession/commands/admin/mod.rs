@@ -51,7 +51,7 @@ enum Command {
     /// End a pause
     Resume(keys::TargetArgs),
     Limit(tenants::LimitArgs),
-    /// Run the failed record of a blocked key again, or with --force a turn that hangs
+    /// Run a record again now: that of a blocked key, one that may crash the service, or with --force a turn that hangs
     Retry(keys::RetryArgs),
     Redrive(letters::RedriveArgs),
     Discard(letters::DiscardArgs),

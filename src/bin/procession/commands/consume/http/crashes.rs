@@ -1,14 +1,28 @@
-//! Finds the records that may crash the service. They are sent one at a time, so that only the cause fails again.
-//! A record fails permanently after [`CRASHES_MAX`] crashes, unless the service seems to crash on any record.
+//! Finds the records that may crash the service.
+//!
+//! 1. A record that was running at two crashes is a *suspect*. Suspects are sent one at a time, so that only the cause
+//!    fails again.
+//! 2. From its third crash, a suspect waits [`WAIT_FACTOR`] times as long as the restart took, while other keys run.
+//! 3. After [`CRASHES_MAX`] crashes it fails permanently, unless the service seems to crash on any record. A crash that is
+//!    only inferred from a gateway's 502 does not count for that, because an upstream service may be down. Such a record
+//!    uses up its retries like any other.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use procession::{Offset, PartitionId};
+use procession::{Failure, Offset, PartitionId};
 
 /// Any kill of the service breaks the requests that are running, so one crash means nothing.
 const CRASHES_MIN: u32 = 2;
-pub(super) const CRASHES_MAX: u32 = 8;
+const CRASHES_MAX: u32 = 8;
+/// The service is then down for a twentieth of the time for each record that crashes it.
+const WAIT_FACTOR: u32 = 20;
+/// Kubernetes resets its backoff when a container has run for this long.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+/// A suspect waits at least this long after the service was last seen down, so that other records find out when it is up.
+const WAIT_MIN: Duration = Duration::from_secs(1);
+/// How often a suspect checks whether the request of another one has ended.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// A broken connection was a crash if a new one is refused within this time.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 /// A gateway that has answered only 502 for this long has lost its service.
@@ -16,7 +30,9 @@ const GATEWAY_DOWN_AFTER: Duration = Duration::from_millis(500);
 /// How long a suspect that hangs keeps the next one waiting.
 const ALONE_MAX: Duration = Duration::from_secs(64);
 /// Twice the longest time that Kubernetes waits before it restarts a container.
-const FORGET_AFTER: Duration = Duration::from_secs(600);
+const RESTART_WITHIN: Duration = Duration::from_secs(600);
+/// Longer than a restart and the wait after it.
+const FORGET_AFTER: Duration = Duration::from_secs(1_800);
 
 pub(super) type Place = (PartitionId, Offset);
 
@@ -28,16 +44,33 @@ pub(super) struct Crashes {
     running: Option<(Place, Instant)>,
     /// The first 502 since the service has last answered.
     bad_gateway_since: Option<Instant>,
+    /// When the service last refused a connection.
+    refused_at: Option<Instant>,
 }
 
 /// The crashes during the requests of one record.
 struct Count {
     crashes: u32,
+    /// Those of the crashes that were not inferred from a gateway's 502.
+    direct: u32,
     last_at: Instant,
-    /// The service has answered another record since this record's last crash.
+    /// When the service was last seen down after that crash.
+    down_until: Instant,
+    /// Nothing has shown yet that the service is up again.
+    is_restarting: bool,
+    /// The service has answered another record since.
     is_passed: bool,
-    /// The last crash was inferred from a gateway's 502, which may also mean that an upstream service is down.
-    is_indirect: bool,
+    /// The record fails permanently instead of being sent again.
+    is_cause: bool,
+    wait: Wait,
+}
+
+#[derive(Clone, Copy)]
+enum Wait {
+    NotBegun,
+    Until(Instant),
+    /// The consumer has run the record before its time, which means that an operator has ended the wait.
+    Ended,
 }
 
 impl Crashes {
@@ -65,45 +98,103 @@ impl Crashes {
     /// The service accepts no connection. Returns the records that it was handling and that were suspects already, with
     /// their keys and crashes.
     pub(super) fn refused(&mut self, now: Instant) -> Vec<(Place, String, u32)> {
+        self.refused_at = Some(now);
         self.counts.retain(|_, it| now < it.last_at + FORGET_AFTER);
+        self.broken.retain(|_, (at, _)| now < *at + REFUSED_WITHIN);
+        for count in self.counts.values_mut().filter(|it| it.is_restarting) {
+            // A request that broke after a refusal shows that the service was up in between.
+            count.is_restarting = self.broken.values().all(|(at, _)| *at <= count.down_until);
+            if count.is_restarting {
+                count.down_until = now;
+            }
+        }
         let mut suspects = Vec::new();
         for (record, (at, key)) in std::mem::take(&mut self.broken) {
-            if now < at + REFUSED_WITHIN {
-                let crashes = self.counts.get(&record).map_or(1, |it| it.crashes + 1);
-                let is_indirect = self.bad_gateway_since.is_some();
-                self.counts
-                    .insert(record, Count { crashes, last_at: now, is_passed: false, is_indirect });
-                suspects.extend((crashes > CRASHES_MIN).then_some((record, key, crashes)));
+            let before = self.counts.remove(&record);
+            let before = before.as_ref();
+            let direct =
+                before.map_or(0, |it| it.direct) + u32::from(self.bad_gateway_since.is_none());
+            // Decide now: after a crash loop has been repaired, the service answers others, and its suspects leave one by one.
+            let is_singled_out = before.is_some_and(|it| it.is_passed)
+                || self.counts.values().all(|it| it.crashes < CRASHES_MIN);
+            let count = Count {
+                crashes: before.map_or(0, |it| it.crashes) + 1,
+                direct,
+                is_cause: direct >= CRASHES_MAX && is_singled_out,
+                last_at: at,
+                down_until: now,
+                is_restarting: true,
+                is_passed: false,
+                wait: Wait::NotBegun,
+            };
+            if count.crashes > CRASHES_MIN {
+                suspects.push((record, key, count.crashes));
             }
+            self.counts.insert(record, count);
         }
         suspects
     }
 
-    pub(super) fn has_suspect(&self) -> bool {
-        self.counts.values().any(|it| it.crashes >= CRASHES_MIN)
+    /// The service accepts connections again.
+    pub(super) fn restarted(&mut self) {
+        self.counts.values_mut().for_each(|it| it.is_restarting = false);
     }
 
-    /// Returns true if the record must fail instead of being sent. It is forgotten, so that a redrive sends it again.
-    pub(super) fn take_cause(&mut self, record: Place) -> bool {
-        let Some(count) = self.counts.get(&record).filter(|it| it.crashes >= CRASHES_MAX) else {
-            return false;
-        };
-        let suspects = self.counts.values().filter(|it| it.crashes >= CRASHES_MIN).count();
-        let is_cause = suspects == 1 || count.is_passed && (suspects == 2 || !count.is_indirect);
-        is_cause && self.counts.remove(&record).is_some()
+    /// Whether the service may still be restarting after a suspect's crash.
+    pub(super) fn has_suspect(&self, now: Instant) -> bool {
+        self.counts
+            .values()
+            .any(|it| it.crashes >= CRASHES_MIN && now < it.last_at + RESTART_WITHIN)
     }
 
-    /// Returns false if the record must wait for another suspect.
-    pub(super) fn start(&mut self, record: Place, now: Instant) -> bool {
+    /// Postpones the record if it has crashed the service too recently. Call it before a record joins a request.
+    pub(super) fn check_wait(&mut self, record: Place, now: Instant) -> Result<(), Failure> {
+        let count =
+            self.counts.get_mut(&record).filter(|it| it.crashes > CRASHES_MIN && !it.is_cause);
+        let Some(count) = count else { return Ok(()) };
+        if matches!(count.wait, Wait::Until(until) if now + CHECK_EVERY < until) {
+            count.wait = Wait::Ended;
+        }
+        let restart = count.down_until.saturating_duration_since(count.last_at);
+        let own = count.down_until + (restart * WAIT_FACTOR).min(WAIT_MAX);
+        let until = self.refused_at.map_or(own, |at| own.max(at + WAIT_MIN));
+        if until <= now || matches!(count.wait, Wait::Ended) {
+            return Ok(());
+        }
+        count.wait = Wait::Until(until);
+        let reason = format!(
+            "the service {} gone down {} times while it handled this record, so the record waits while other keys run; \
+             `procession admin retry KEY` sends it now",
+            if count.direct == count.crashes { "has" } else { "behind the gateway may have" },
+            count.crashes
+        );
+        Err(Failure::postpone_suspect(&reason, until - now))
+    }
+
+    /// Call it before a request with this first record. Fails if the record has crashed the service too often, or must wait
+    /// for another suspect.
+    pub(super) fn start(
+        &mut self,
+        record: Place,
+        is_alone: bool,
+        now: Instant,
+    ) -> Result<(), Failure> {
+        if is_alone && self.counts.get(&record).is_some_and(|it| it.is_cause) {
+            // A redrive must send it again.
+            self.counts.remove(&record);
+            return Err(Failure::permanent(format!(
+                "the service has gone down {CRASHES_MAX} times while it handled this record"
+            )));
+        }
         if self.counts.get(&record).is_none_or(|it| it.crashes < CRASHES_MIN) {
-            return true;
+            return Ok(());
         }
-        let is_free =
-            self.running.is_none_or(|(other, since)| other == record || since + ALONE_MAX <= now);
-        if is_free {
-            self.running = Some((record, now));
+        if self.running.is_some_and(|(other, since)| other != record && now < since + ALONE_MAX) {
+            let reason = "this record may crash the service, and waits for the request of another such record";
+            return Err(Failure::postpone_suspect(reason, CHECK_EVERY));
         }
-        is_free
+        self.running = Some((record, now));
+        Ok(())
     }
 
     pub(super) fn ended(&mut self, record: Place, is_answered: bool) {
@@ -111,6 +202,7 @@ impl Crashes {
         if is_answered {
             self.counts.remove(&record);
             self.counts.values_mut().for_each(|it| it.is_passed = true);
+            self.restarted();
             self.broken.remove(&record);
             if self.bad_gateway_since.take().is_some() {
                 self.broken.clear();
@@ -121,9 +213,11 @@ impl Crashes {
 
 #[cfg(test)]
 mod tests {
-    use procession::{LogId, Partition};
+    use procession::{Class, LogId, Partition};
 
     use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
 
     fn record(offset: u64) -> Place {
         (PartitionId::new(LogId::new(0), Partition::new(0)), Offset::new(offset))
@@ -136,35 +230,99 @@ mod tests {
         }
     }
 
+    fn fails(crashes: &mut Crashes, offset: u64, now: Instant) -> bool {
+        crashes.start(record(offset), true, now).is_err_and(|it| it.class() == Class::Permanent)
+    }
+
+    /// In seconds.
+    fn wait(crashes: &mut Crashes, now: Instant) -> Option<u64> {
+        Some(crashes.check_wait(record(0), now).err()?.delay()?.as_secs())
+    }
+
     #[test]
     fn the_only_suspect_fails_after_eight_crashes_and_can_be_redriven() {
         let (mut crashes, now) = (Crashes::default(), Instant::now());
         crash(&mut crashes, 1, 7, now);
-        assert!(!crashes.take_cause(record(0)));
+        assert!(!fails(&mut crashes, 0, now));
         crash(&mut crashes, 1, 1, now);
-        assert_eq!([0, 0].map(|it| crashes.take_cause(record(it))), [true, false]);
+        assert_eq!(wait(&mut crashes, now), None);
+        assert_eq!([0, 0].map(|it| fails(&mut crashes, it, now)), [true, false]);
     }
 
     #[test]
-    fn several_suspects_fail_only_if_the_service_answers_others_without_a_gateway() {
-        for has_gateway in [false, true] {
-            let (mut crashes, now) = (Crashes::default(), Instant::now());
-            if has_gateway {
-                crashes.bad_gateway(record(0), String::new(), now, now);
-            }
-            crash(&mut crashes, 3, 8, now);
-            assert!(!crashes.take_cause(record(0)));
-            crashes.ended(record(9), true);
-            assert_eq!(crashes.take_cause(record(0)), !has_gateway);
-        }
+    fn several_suspects_fail_only_if_the_service_answers_others_between_their_crashes() {
+        let (mut crashes, now) = (Crashes::default(), Instant::now());
+        crash(&mut crashes, 3, 8, now);
+        assert!(!fails(&mut crashes, 0, now));
+        crashes.ended(record(1), true);
+        crashes.ended(record(2), true);
+        assert!(!fails(&mut crashes, 0, now));
+        crash(&mut crashes, 1, 1, now);
+        assert!(fails(&mut crashes, 0, now));
+    }
+
+    #[test]
+    fn crashes_behind_a_gateway_cause_a_wait_but_no_permanent_failure() {
+        let (mut crashes, now) = (Crashes::default(), Instant::now());
+        crashes.bad_gateway(record(0), String::new(), now, now);
+        crash(&mut crashes, 1, 20, now);
+        crashes.ended(record(9), true);
+        assert_eq!(wait(&mut crashes, now), Some(1));
+        assert!(!fails(&mut crashes, 0, now));
     }
 
     #[test]
     fn suspects_run_one_at_a_time_until_they_get_an_answer() {
         let (mut crashes, now) = (Crashes::default(), Instant::now());
         crash(&mut crashes, 2, 2, now);
-        assert_eq!([0, 1, 9].map(|it| crashes.start(record(it), now)), [true, false, true]);
+        assert_eq!(
+            [0, 1, 9].map(|it| crashes.start(record(it), true, now).is_ok()),
+            [true, false, true]
+        );
         crashes.ended(record(0), true);
-        assert_eq!([1, 0].map(|it| crashes.start(record(it), now)), [true, true]);
+        assert_eq!([1, 0].map(|it| crashes.start(record(it), true, now).is_ok()), [true, true]);
+    }
+
+    #[test]
+    fn from_the_third_crash_a_suspect_waits_20_times_the_restart_and_at_most_ten_minutes() {
+        for (times, restart, expected) in [(2, 5, None), (3, 5, Some(100)), (3, 300, Some(600))] {
+            let (mut crashes, start) = (Crashes::default(), Instant::now());
+            crash(&mut crashes, 1, times, start);
+            let up_at = start + restart * SECOND;
+            crashes.refused(up_at);
+            assert_eq!(wait(&mut crashes, up_at), expected);
+            assert_eq!(wait(&mut crashes, up_at + expected.unwrap_or(0) as u32 * SECOND), None);
+        }
+    }
+
+    #[test]
+    fn the_crash_of_another_record_does_not_lengthen_the_wait() {
+        let (mut crashes, start) = (Crashes::default(), Instant::now());
+        crash(&mut crashes, 1, 3, start);
+        crashes.refused(start + 5 * SECOND);
+        crashes.broke(record(1), String::new(), start + 10 * SECOND);
+        crashes.refused(start + 10 * SECOND);
+        crashes.refused(start + 50 * SECOND);
+        assert_eq!(wait(&mut crashes, start + 55 * SECOND), Some(50));
+    }
+
+    #[test]
+    fn a_suspect_that_runs_before_its_time_is_sent_until_it_crashes_again() {
+        let (mut crashes, start) = (Crashes::default(), Instant::now());
+        crash(&mut crashes, 1, 3, start);
+        let now = start + 5 * SECOND;
+        crashes.refused(now);
+        assert_eq!([(); 3].map(|()| wait(&mut crashes, now)), [Some(100), None, None]);
+        crash(&mut crashes, 1, 1, now);
+        assert_eq!(wait(&mut crashes, now), Some(1));
+    }
+
+    #[test]
+    fn a_count_outlives_the_wait_but_keeps_the_partitions_for_only_ten_minutes() {
+        let (mut crashes, start) = (Crashes::default(), Instant::now());
+        crash(&mut crashes, 1, 7, start);
+        assert_eq!([599, 600].map(|it| crashes.has_suspect(start + it * SECOND)), [true, false]);
+        crash(&mut crashes, 1, 1, start + 900 * SECOND);
+        assert!(fails(&mut crashes, 0, start + 900 * SECOND));
     }
 }

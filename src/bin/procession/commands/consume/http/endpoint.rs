@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use super::batch;
 use super::connector::{Connector, root_cause};
-use super::crashes::CRASHES_MAX;
 use super::credentials::Credentials;
 use super::event::Events;
 use super::pool::Pool;
@@ -33,8 +32,6 @@ use crate::output::{names, note};
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// A gateway that takes this long for a 502 or 504 has waited for the service.
 const GATEWAY_TIMEOUT_MIN: Duration = Duration::from_millis(900);
-/// How often a record that may crash the service checks whether another such request has ended.
-const SUSPECT_WAIT: Duration = Duration::from_millis(200);
 
 pub(crate) struct Endpoint {
     url: Url,
@@ -102,9 +99,11 @@ impl Endpoint {
     }
 
     pub(super) async fn post(self: Arc<Self>, turn: Turn) -> Result<(), Failure> {
+        let started = Instant::now();
+        self.check_wait(&turn, started)?;
         let (headers, payload) =
             self.events.event(&turn, self.serial.fetch_add(1, Relaxed), self.deadline())?;
-        let (request, started) = (self.request(headers, payload, turn.record_id()), Instant::now());
+        let request = self.request(headers, payload, turn.record_id());
         let answer = self.call(request, Sent { first: &turn, others: 0 }, started).await?;
         self.judge(&answer, &turn, started)?;
         self.warn_of_early_success(&answer, &turn);
@@ -119,7 +118,9 @@ impl Endpoint {
         let (serial, deadline) =
             (self.serial.fetch_add(turns.len() as u64, Relaxed), self.deadline());
         let mut batch = batch::Body::default();
+        let now = Instant::now();
         let mut results = Vec::from_iter(turns.iter().zip(serial..).map(|(turn, serial)| {
+            self.check_wait(turn, now)?;
             self.events
                 .event(turn, serial, deadline)
                 .map(|(headers, payload)| batch.push(&headers, &payload))
@@ -147,6 +148,10 @@ impl Endpoint {
         Ok(results)
     }
 
+    fn check_wait(&self, turn: &Turn, now: Instant) -> Result<(), Failure> {
+        self.service.crashes().check_wait((turn.partition(), turn.offset()), now)
+    }
+
     /// Sends a request. A crash during a batch counts against its first record; `Bulk` splits a batch that keeps
     /// getting no answer.
     async fn call(
@@ -157,15 +162,7 @@ impl Endpoint {
     ) -> Result<Answer, Failure> {
         let turn = sent.first;
         let record = (turn.partition(), turn.offset());
-        if sent.others == 0 && self.service.crashes().take_cause(record) {
-            let url = &self.url;
-            return Err(Failure::permanent(format!(
-                "{url} has gone down {CRASHES_MAX} times while it handled this record"
-            )));
-        }
-        if !self.service.crashes().start(record, started) {
-            return Err(Failure::postpone(SUSPECT_WAIT));
-        }
+        self.service.crashes().start(record, sent.others == 0, started)?;
         let exchange = self.exchange(request, sent.others, started);
         let unanswered = Unanswered { endpoint: self, sent };
         let answer = match self.timeout {

@@ -97,7 +97,7 @@ impl Service {
             if is_member
                 && since.elapsed() >= LEAVE_AFTER
                 && consumer.may_leave()
-                && !self.crashes().has_suspect()
+                && !self.crashes().has_suspect(Instant::now())
             {
                 note(&format!(
                     "leaving the subscription until {url} accepts connections, so that other members take over"
@@ -107,6 +107,7 @@ impl Service {
             }
             tokio::time::sleep(CONNECT_EVERY).await;
         }
+        self.crashes().restarted();
         info(&format!("{url} accepts connections"));
         consumer.set_outage(None);
         self.is_down.store(false, SeqCst);
