@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::by_error;
 use super::control::{ControlRecord, Target};
 use super::expiry::is_release;
 use super::heads::{Head, Heads};
@@ -99,7 +98,7 @@ pub struct Letters {
     /// Set by [`Self::of_tenant`].
     tenant: Option<GroupKey>,
     /// Set by [`Self::with_error`].
-    error_text: Option<Arc<str>>,
+    pub(super) error_text: Option<Arc<str>>,
 }
 
 #[derive(Clone)]
@@ -312,11 +311,7 @@ impl Letters {
             entry.source_name = sources.name(&entry.origin);
         }
         functions.settle();
-        let groups = self.select_tenant(groups, &functions)?;
-        Ok(match &self.error_text {
-            Some(text) => by_error::select(groups, text),
-            None => groups,
-        })
+        Ok(self.select_error(self.select_tenant(groups, &functions)?))
     }
 
     /// Sets the tenant of each group, and keeps the groups of this view.

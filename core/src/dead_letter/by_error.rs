@@ -3,19 +3,23 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::admin::GroupLetters;
+use super::admin::{GroupLetters, Letters};
 use crate::types::{GroupKey, LogUuid, UNKEYED_GROUP};
 
-/// Keeps the groups whose first error contains `text`, and the parts of their keys in other partitions.
-///
-/// After a resize, the later part of a key only says that it follows the earlier one. Left out of a redrive, it would
-/// keep the key parked.
-pub(super) fn select(mut groups: Vec<GroupLetters>, text: &str) -> Vec<GroupLetters> {
-    let matches =
-        |entry: &GroupLetters| entry.head.error.as_ref().is_some_and(|error| error.contains(text));
-    let keys: HashSet<_> = groups.iter().filter(|it| matches(it)).filter_map(key_of).collect();
-    groups.retain(|it| matches(it) || key_of(it).is_some_and(|key| keys.contains(&key)));
-    groups
+impl Letters {
+    /// Keeps the groups whose first error contains the text of this view, and the parts of their keys in other partitions.
+    ///
+    /// After a resize, the later part of a key only says that it follows the earlier one. Left out of a redrive, it would
+    /// keep the key parked.
+    pub(super) fn select_error(&self, mut groups: Vec<GroupLetters>) -> Vec<GroupLetters> {
+        let Some(text) = self.error_text.as_deref() else { return groups };
+        let matches = |entry: &GroupLetters| {
+            entry.head.error.as_ref().is_some_and(|error| error.contains(text))
+        };
+        let keys: HashSet<_> = groups.iter().filter(|it| matches(it)).filter_map(key_of).collect();
+        groups.retain(|it| matches(it) || key_of(it).is_some_and(|key| keys.contains(&key)));
+        groups
+    }
 }
 
 /// `None` for records without a key, which have no relation across partitions.
