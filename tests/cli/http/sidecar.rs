@@ -226,10 +226,12 @@ fn a_record_that_has_crashed_the_service_three_times_is_named_and_waits_until_a_
         });
         folder.send("log", &[("bad", "1")]);
         folder.write("c.toml", "retry_for = \"10m\"");
-        let options = format!("--park parked --config c.toml {ADMIN} {batch}");
+        folder.write("token", "secret");
+        let options =
+            format!("--park parked --config c.toml {ADMIN} --admin-token-file token {batch}");
         let sidecar = Sidecar::start(&folder, &consume(&server, &options));
         let url = sidecar.wait_for("admin: ");
-        let admin = |command: &str| folder.run(&format!("admin --url {url} {command}"));
+        let admin = |it: &str| folder.run(&format!("admin --url {url} --token-file token {it}"));
         for times in 1..=3 {
             let is_down = crashes.recv_timeout(Duration::from_secs(60)).unwrap();
             wait_until(|| sidecar.messages().matches("accepts connections").count() >= times);
@@ -242,7 +244,7 @@ fn a_record_that_has_crashed_the_service_three_times_is_named_and_waits_until_a_
         }
         // The wait grows with the time that the service is down.
         let due_in = || {
-            let answer = sidecar.get("/api/explain?key=bad");
+            let answer = admin("explain bad --json").out;
             let rest = answer.split_once("\"due_in\":").map_or("", |it| it.1);
             rest.split([',', '}']).next().unwrap().parse().unwrap_or(0.0)
         };
