@@ -1,5 +1,7 @@
 //! Services that crash, with HTTP push's search for the cause in front of them. Times are in seconds.
 
+#![allow(clippy::future_not_send, reason = "the simulation runs on one thread")]
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::Duration;
