@@ -1,6 +1,6 @@
 """Pushes to slow, dead or crashing services: nginx, gunicorn, Express and FastAPI in their default settings.
 
-The tests mostly wait. With `-n 12` they run at once, for about 20 minutes.
+The tests mostly wait. With `-n 12` they run at once, for 6 to 20 minutes.
 """
 
 import json
