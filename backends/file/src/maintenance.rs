@@ -149,7 +149,14 @@ impl MaintenanceWorker {
 
     fn ensure_spare(&mut self) {
         let active_bytes = self.stream.segments().last().map_or(0, |active| active.size());
-        let is_fast = self.fills_segments_within(FAST_SEGMENT_MS);
+        let now = self.clock.wall().as_millis();
+        let is_fast = match &self.stream.segments()[..] {
+            // The first full-size spare is due when this segment is half full.
+            [first] if first.size() > self.stream.folder.sizes().fitting(0) => {
+                first.header.log_time.abs_diff(now) < FAST_SEGMENT_MS / 2
+            }
+            _ => self.fills_segments_within(FAST_SEGMENT_MS),
+        };
         let how = if is_fast { Allocation::Reserved } else { Allocation::Written };
         let made = self.stream.folder.ensure_spare(active_bytes, how);
         let reported = std::mem::replace(&mut self.spare_failed, made.is_err());

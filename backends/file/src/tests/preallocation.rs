@@ -14,15 +14,15 @@ use crate::segment::folder::SPARE;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 const RECORD_BYTES: u64 = 32 << 10;
-const RECORDS: u64 = 12 * SEGMENT_BYTES / RECORD_BYTES;
 
 fn written_by_this_thread() -> u64 {
     let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     counts.lines().find_map(|it| it.strip_prefix("wchar: ")).unwrap().parse().unwrap()
 }
 
-/// Appends a record every `interval_ms`, and returns the bytes written per byte stored.
-fn write_amplification(interval_ms: i64) -> f64 {
+/// Fills `segments` with a record every `interval_ms`, and returns the bytes written per byte stored.
+fn write_amplification(segments: u64, interval_ms: i64) -> f64 {
+    let records = segments * SEGMENT_BYTES / RECORD_BYTES;
     let (folder, clock) = (tempfile::tempdir().unwrap(), Arc::new(TestClock::default()));
     let options = || {
         let options = FileLog::open(folder.path()).segment_bytes(SEGMENT_BYTES);
@@ -30,7 +30,7 @@ fn write_amplification(interval_ms: i64) -> f64 {
     };
     let (log, mut steps) = options().open_stepped().unwrap();
     let before = written_by_this_thread();
-    for _ in 0..RECORDS {
+    for _ in 0..records {
         clock.wall.fetch_add(interval_ms, Ordering::SeqCst);
         let sent = log.append(Batch::one(Partition::new(0), record_of(RECORD_BYTES as usize, "x")));
         run(&mut steps);
@@ -46,8 +46,8 @@ fn write_amplification(interval_ms: i64) -> f64 {
     // Without a close, so that the log is recovered.
     drop((log, steps));
     let log = options().open_blocking().unwrap();
-    assert_eq!(read_from(&log, 0, 0).unwrap().len() as u64, RECORDS);
-    written as f64 / (RECORDS * RECORD_BYTES) as f64
+    assert_eq!(read_from(&log, 0, 0).unwrap().len() as u64, records);
+    written as f64 / (records * RECORD_BYTES) as f64
 }
 
 fn can_reserve() -> bool {
@@ -57,7 +57,14 @@ fn can_reserve() -> bool {
 
 #[test]
 fn a_fast_log_reserves_its_segments_and_a_slow_one_writes_zeros() {
-    let (fast, slow) = (write_amplification(1), write_amplification(1_000));
+    let (fast, slow) = (write_amplification(12, 1), write_amplification(12, 1_000));
     assert!(slow > 2.0, "{slow}");
     assert_eq!(fast < 1.4, can_reserve(), "{fast}");
+}
+
+#[test]
+fn a_fast_log_reserves_its_first_spare_too() {
+    // The first segment still grows with zeros. Writing the spare as well would make this 2.75.
+    let fast = write_amplification(1, 1);
+    assert_eq!(fast < 2.3, can_reserve(), "{fast}");
 }
