@@ -148,7 +148,7 @@ tests:
         eval_time: 1m
         exp_samples: [{labels: '{namespace="test"}', value: 1}, {labels: '{namespace="shop"}', value: 1}]
       - expr: count by (namespace) (ALERTS{severity="critical", alertstate="firing"})
-        eval_time: 450s
+        eval_time: 570s
         exp_samples: [{labels: '{namespace="shop"}', value: 1}]
 
   - name: a subscription without a ready member is critical, unless it is paused

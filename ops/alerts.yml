@@ -102,8 +102,12 @@ groups:
           sum by (namespace, messaging_consumer_group_name) (increase(procession_groups_failures[5m])) >= 10
           > sum by (namespace, messaging_consumer_group_name) (increase(procession_turns{procession_outcome="done"}[5m])) / 4
           or
-          sum by (namespace, messaging_consumer_group_name) (procession_groups{procession_state=~"waiting|blocked"}) >= 10
-          > sum by (namespace, messaging_consumer_group_name) (procession_groups_active) / 5
+          (
+            sum by (namespace, messaging_consumer_group_name) (procession_groups{procession_state=~"waiting|blocked"}) >= 10
+            > sum by (namespace, messaging_consumer_group_name) (procession_groups_active) / 5
+            or sum by (namespace, messaging_consumer_group_name) (procession_groups_retrying) >= 10
+            > sum by (namespace, messaging_consumer_group_name) (procession_groups_active) / 5
+          )
           and (
             sum by (namespace, messaging_consumer_group_name) (increase(procession_retries[5m])) >= 10
             or sum by (namespace, messaging_consumer_group_name) (procession_groups{procession_state="blocked"}) >= 10
@@ -174,16 +178,16 @@ groups:
             connection to the broker.
 
       # One incident fires several of the warnings above, on each replica and by turns. This is its only critical alert.
-      # It outlasts them by five minutes, which covers their gaps and a restart of the consumers.
+      # It outlasts them by seven minutes: two for a restart of the consumers, and five until they fire again.
       # ProcessionTurnsFailing does not count if the records that are given up all have one key.
       - alert: ProcessionManyKeysAffected
         expr: |
           group by (namespace, messaging_consumer_group_name) (last_over_time(ALERTS{
             alertname=~"Procession(PartitionBlocked|CircuitOpen|RecordsFailing|RecordsParked|NothingFinishes|SubscriptionNotReady)",
             alertstate="firing"
-          }[5m]))
+          }[7m]))
           or
-          group by (namespace, messaging_consumer_group_name) (last_over_time(ALERTS{alertname="ProcessionTurnsFailing", alertstate="firing"}[5m]))
+          group by (namespace, messaging_consumer_group_name) (last_over_time(ALERTS{alertname="ProcessionTurnsFailing", alertstate="firing"}[7m]))
           unless (
             sum by (namespace, messaging_consumer_group_name) (increase(procession_groups_failures[1h])) < 3
             and sum by (namespace, messaging_consumer_group_name) (
@@ -196,9 +200,9 @@ groups:
           summary: Many keys of {{ $labels.messaging_consumer_group_name }} fail, are parked or do not run
           description: >-
             Run `procession admin status` for the cause: it has the errors, and names any key that may crash the service.
-            Keys that are retrying continue once you have fixed it. Select the parked ones by a part of their error:
+            Keys that still have retries continue once you have fixed it. Select the parked ones by a part of their error:
             `procession admin redrive --error TEXT --dry-run` lists them, and without `--dry-run` it redrives them.
-            This alert ends five to ten minutes after its cause.
+            This alert ends 7 to 12 minutes after its cause.
 
       # A tenant that is postponed again and again runs for a moment in between.
       - alert: ProcessionTenantWaiting

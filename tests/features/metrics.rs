@@ -160,6 +160,7 @@ fn gauges_show_each_kind_of_failure_and_are_reset_at_the_end() {
                 ("procession_groups state=waiting", 1.0),
                 ("procession_groups state=blocked", 1.0),
                 ("procession_groups state=parked", 1.0),
+                ("procession_groups_retrying", 1.0),
                 ("procession_groups_near_retry_limit", 1.0),
                 ("procession_retries", 2.0),
                 ("procession_groups_failures", 3.0),

@@ -250,3 +250,25 @@ fn slow_turns_that_began_before_an_outage_do_not_keep_the_breaker_closed() {
         assert_eq!(world.block_on(run).unwrap().records_done, 1_000, "{turn_ms} ms");
     }
 }
+
+#[test]
+fn a_record_whose_retries_have_ended_is_parked_without_waiting_behind_other_retries() {
+    let (world, _, builder) = setup(100, 100);
+    let builder = builder.concurrency(4).retry(Retry::unlimited());
+    let rejected_at = Cell::new(None);
+    let handler = async |turn: Turn| {
+        world.sleep(ms(5_000)).await;
+        if world.elapsed() > ms(300_000) && rejected_at.get().is_none() && turn.attempt() > 1 {
+            rejected_at.set(Some(world.elapsed()));
+            return Err(Failure::permanent("422"));
+        }
+        Err(Failure::transient("500").retry_after(ms(1)))
+    };
+    run_during(&world, builder, handler, async |handle| {
+        while handle.counts().records_parked == 0 {
+            world.sleep(ms(100)).await;
+        }
+        // A round of the retries takes two minutes.
+        assert!(world.elapsed() - rejected_at.get().unwrap() < ms(1_000));
+    });
+}

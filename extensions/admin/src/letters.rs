@@ -67,32 +67,44 @@ pub(crate) fn by_tenant(all: &[(Letters, GroupLetters)]) -> Vec<Totals> {
     totals
 }
 
-/// The five errors that occurred last, newest first, each with its totals and its newest key. It is public for the
-/// CLI, and is not stable.
+/// The five errors that occurred last, newest first, each with its totals and its newest key. Errors that differ only
+/// in ids count as one. It is public for the CLI, and is not stable.
 #[must_use]
 pub fn newest_errors(mut entries: Vec<&GroupLetters>) -> Value {
     entries.sort_by_key(|it| Reverse((it.head.at, it.first)));
     let (mut order, mut by_error) = (Vec::new(), HashMap::<_, Vec<_>>::new());
     for entry in entries {
-        let Some(error) = entry.head.error.as_deref() else { continue };
-        let own = by_error.entry(error).or_default();
-        if own.is_empty() {
-            order.push(error);
+        let Some(words) = entry.head.error.as_deref().map(without_ids) else { continue };
+        if order.len() < ERRORS_MAX && !by_error.contains_key(&words) {
+            order.push(words.clone());
+            by_error.insert(words, vec![entry]);
+        } else if let Some(own) = by_error.get_mut(&words) {
+            own.push(entry);
         }
-        own.push(entry);
     }
     let now = Timestamp::from(SystemTime::now());
-    let sum_up = |error: &str| {
-        let own = &by_error[error];
+    let sum_up = |words: &Vec<&str>| {
+        let own = &by_error[words];
         json!({
-            "error": error,
+            "error": own[0].head.error,
             "groups": own.len(),
             "dead_letters": own.iter().map(|it| it.letters).sum::<u64>(),
             "key": own[0].group,
             "age": age(own[0], now),
         })
     };
-    order.into_iter().take(ERRORS_MAX).map(sum_up).collect()
+    order.iter().map(sum_up).collect()
+}
+
+/// The words of an error, without those that contain a digit. A status code, as in "answered 422", is kept.
+fn without_ids(error: &str) -> Vec<&str> {
+    let mut before = "";
+    let words = error.split([' ', '"', ',']).filter(|word| {
+        let previous = std::mem::replace(&mut before, word).trim_end_matches(':');
+        matches!(previous, "answered" | "status" | "code")
+            || !word.contains(|it: char| it.is_ascii_digit())
+    });
+    words.collect()
 }
 
 /// The seconds since the group's first letter was written.

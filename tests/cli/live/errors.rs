@@ -58,6 +58,24 @@ fn old_parked_keys_do_not_hide_new_ones_which_one_command_redrives() {
 }
 
 #[test]
+fn errors_that_differ_only_in_an_id_count_as_one() {
+    let (folder, log) = with_records(&[]);
+    let replica =
+        Replica::run(log.subscribe("billing").on_exhausted(Policy::park(folder.open("parked"))));
+    for n in 0..30 {
+        let payload = format!("status {} for order {n}", if n < 10 { 400 } else { 422 });
+        block_on(log.producer().send(Record::new(format!("order-{n}"), payload))).unwrap();
+    }
+    wait_until(|| block_on(replica.handle.status()).partitions[0].dead_letters == 30);
+    let status = folder.ok(&replica.admin("status"));
+    let errors = status.lines().skip_while(|line| !line.ends_with("ERROR"));
+    let rows = errors.filter(|line| line.contains("answered"));
+    let mut keys = Vec::from_iter(rows.filter_map(|line| line.split_whitespace().next()));
+    keys.sort_unstable();
+    assert_eq!(keys, ["10", "20"], "{status}");
+}
+
+#[test]
 fn an_older_server_that_cannot_select_by_error_is_named_as_the_cause() {
     let error = "Failed to deserialize query string: error: unknown field `error`";
     let (url, server) = scripted(vec![("400 Bad Request", json!({"error": error}))]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use procession::{Budget, Failure, Policy};
+use procession::{Budget, Failure, Policy, Retry};
 use procession_memory::MemoryLog;
 
 use super::incident::{Call, Incident, MINUTE, ok};
@@ -90,6 +90,19 @@ fn half_of_the_keys_failing_is_one_critical_alert() {
     for incident in [shard("shard"), isolated, blocked] {
         incident.run(answer(|it| it.key.is_multiple_of(2), http_503)).pages_once_after(5);
     }
+}
+
+/// Their retries take every place, so most of these keys are ready instead of waiting.
+#[test]
+#[ignore = "needs promtool"]
+fn slow_failures_of_a_third_of_the_keys_are_one_critical_alert() {
+    let incident = Incident {
+        keys: 600,
+        rate: 4.0,
+        configure: |it| it.concurrency(4).retry(Retry::unlimited()),
+        ..Incident::new("shard-slow")
+    };
+    incident.run(answer(|it| it.key.is_multiple_of(3), || (5.0, http_500().1))).pages_once_after(5);
 }
 
 #[test]

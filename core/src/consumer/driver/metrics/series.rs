@@ -145,6 +145,7 @@ impl Series {
             (names::COMMITS_FAILING, has(HealthProblem::CommitsFailing)),
             (names::ACTIVE, groups.active),
             (names::ISOLATED, groups.isolated),
+            (names::RETRYING, groups.retrying),
             (names::NEAR_RETRY_LIMIT, groups.near_retry_limit),
         ] {
             updates.set(metric, &self.member, value as f64);

@@ -92,7 +92,13 @@ fn plan_redrive(server: &Server, target: &Target<'_>, out: Output) -> Result<(),
 fn find(server: &Server, target: &Target<'_>, limit: usize) -> Result<Value, CliError> {
     let found = server.get("dead-letters", target.filter().with("limit", limit))?;
     if found["total"] == 0 {
-        return Err("there are no such dead letters; `procession admin status` counts them".into());
+        let which =
+            target.whose.error.as_ref().map(|it| format!(" with an error that contains {it:?}"));
+        let which = which.unwrap_or_default();
+        return Err(format!(
+            "there are no such dead letters{which}; `procession admin status` counts them"
+        )
+        .into());
     }
     Ok(found)
 }
@@ -174,15 +180,16 @@ impl Target<'_> {
         let option =
             |(name, value): (_, Option<_>)| Some(format!("--{name}={} ", shell_word(value?)));
         let options: String = options.into_iter().filter_map(option).collect();
-        options
-            + &match (self.key, &self.whose.tenant) {
-                // Other keys may have the same name, and were not counted.
-                (Some(key), _) if names::key_format().is_some_and(|it| !it.is_reversible()) => {
-                    names::hex(key.as_ref())
-                }
-                (Some(key), _) => key_argument(&json!(key)),
-                (_, Some(name)) => tenants::option(&json!(name)),
-                _ => "--all".to_owned(),
+        let keys = match (self.key, &self.whose.tenant) {
+            // Other keys may have the same name, and were not counted.
+            (Some(key), _) if names::key_format().is_some_and(|it| !it.is_reversible()) => {
+                names::hex(key.as_ref())
             }
+            (Some(key), _) => key_argument(&json!(key)),
+            (_, Some(name)) => tenants::option(&json!(name)),
+            _ if self.whose.error.is_some() => return options.trim_end().to_owned(),
+            _ => "--all".to_owned(),
+        };
+        options + &keys
     }
 }

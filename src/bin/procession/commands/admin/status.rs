@@ -232,7 +232,7 @@ fn letters(server: &Server, view: &Value) -> String {
         let command = server.command("redrive --dry-run --error TEXT");
         format!("to select keys by a part of their error: {command}\n")
     });
-    let totals = line(records, &listed, "", "--all") + &by_tenant + &select.unwrap_or_default();
+    let totals = select.unwrap_or_default() + &line(records, &listed, "", "--all") + &by_tenant;
     match errors.filter(|it| !it.is_empty()) {
         Some(errors) => join([failed::keys(&listed), errors + &totals]),
         None => failed::keys(&listed) + &totals,
