@@ -90,8 +90,7 @@ use crate::{Error, ErrorKind};
 /// |---|---|
 /// | [`pinned`](Self::pinned) | An outbox relay can lose records in a failover of PostgreSQL |
 /// | [`cleanup_policy`](Self::cleanup_policy) | Retention and compaction are neither reported nor refused |
-/// | [`refresh_cleanup_policy`](Self::refresh_cleanup_policy) | Turning on compaction can stop a running consumer |
-/// | `cleanup_policy` or [`own_store`](Self::own_store) | Retention does not wait for a subscription in another store, and finished letters never expire |
+/// | That, or [`own_store`](Self::own_store) | Retention does not wait for a subscription in another store, and finished letters never expire |
 /// | [`growth`](Self::growth), [`has_barriers`](Self::has_barriers), [`barriers`](Self::barriers), [`resizes`](Self::resizes) | Keys can be reordered when the partition count changes |
 /// | [`readable_partitions`](Self::readable_partitions) | After a log shrinks, its former partitions are not read |
 /// | [`uncommitted`](Self::uncommitted) | Lag and seeks miss the records behind an open transaction |
@@ -110,22 +109,10 @@ pub trait Log: Send + Sync {
     /// When this log deletes records on its own, as far as the backend knows. Cheap.
     ///
     /// A consumer checks its dead-letter and park logs at start: it warns about a time or size limit and
-    /// refuses compaction. The default reports no limit.
+    /// refuses compaction. It asks again after a read that lacks a record, so a backend whose policy can change should
+    /// refresh it in such a read. The default reports no limit.
     fn cleanup_policy(&self) -> CleanupPolicy {
         CleanupPolicy::default()
-    }
-
-    /// Reads the policy again, so that [`cleanup_policy`](Self::cleanup_policy) reports a change that was made since the
-    /// log was opened. A consumer calls it before it concludes that compaction cannot have removed a record. The default
-    /// does nothing.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: it only reads.
-    ///
-    /// # Errors
-    /// If the log does not answer. The former policy then stays.
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        Ok(())
     }
 
     /// The backend's own handle, through any wrappers. A subscription over several logs uses it to find the progress
@@ -368,7 +355,6 @@ macro_rules! forward_log {
         impl<L: Log + ?Sized> Log for $ty {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
             fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
-            async fn refresh_cleanup_policy(&self) -> Result<(), Error> { (**self).refresh_cleanup_policy().await }
             fn as_any(&self) -> Option<&dyn std::any::Any> { (**self).as_any() }
             fn own_store(&self) -> Option<Arc<dyn OffsetStore>> { (**self).own_store() }
             fn uncommitted(&self) -> Option<Arc<dyn Log>> { (**self).uncommitted() }

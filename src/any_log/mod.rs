@@ -188,10 +188,6 @@ impl Log for AnyLog {
         either!(self, log => log.cleanup_policy())
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        either!(self, log => log.refresh_cleanup_policy().await)
-    }
-
     fn appends_without_gaps(&self) -> bool {
         either!(self, log => log.appends_without_gaps())
     }

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use procession::{
     Budget, CircuitBreaker, CleanupPolicy, ConsumerBuilder, Error, ErrorKind, Failure, Handle,
@@ -194,9 +194,14 @@ fn a_missing_record_is_skipped_only_if_compaction_was_turned_on_since_the_start(
         let (site, mut policy) = (Site::new(), CleanupPolicy::default());
         policy.compacts = compacts;
         let clock = site.world.clone();
-        let log = Hooked::new(site.log.clone()).with_changed_cleanup_policy(policy).on_read(
-            move |log, wants, max| {
+        let later = Arc::new(OnceLock::new());
+        let log = Hooked::new(site.log.clone())
+            .with_later_cleanup_policy(Arc::clone(&later))
+            .on_read(move |log, wants, max| {
                 let is_removed = clock.elapsed() > ms(10_000);
+                if is_removed && wants[0].from.get() == 3 {
+                    later.get_or_init(|| policy);
+                }
                 async move {
                     let mut chunks = log.read(&wants, max).await?;
                     for chunk in chunks.iter_mut().filter(|_| is_removed) {
@@ -204,8 +209,7 @@ fn a_missing_record_is_skipped_only_if_compaction_was_turned_on_since_the_start(
                     }
                     Ok(chunks)
                 }
-            },
-        );
+            });
         let run = site.builder(log).until_end().run_local(async |turn: Turn| site.fail_once(&turn));
         let result = site.world.block_on(run).map(|it| it.records_done).map_err(|it| it.kind());
         assert_eq!(result, if compacts { Ok(STUCK as u64) } else { Err(ErrorKind::Trimmed) });

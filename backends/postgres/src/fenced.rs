@@ -76,9 +76,6 @@ impl Log for Fenced {
     fn cleanup_policy(&self) -> CleanupPolicy {
         self.log.cleanup_policy()
     }
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        self.log.refresh_cleanup_policy().await
-    }
     fn as_any(&self) -> Option<&dyn Any> {
         self.log.as_any()
     }

@@ -106,10 +106,6 @@ impl Log for Renamed {
         self.log.cleanup_policy()
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        self.log.refresh_cleanup_policy().await
-    }
-
     fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
         self.log.own_store()
     }

@@ -20,8 +20,7 @@ use procession_core::{
 pub struct Hooked<T> {
     pub inner: T,
     cleanup_policy: CleanupPolicy,
-    refreshed_policy: Arc<OnceLock<CleanupPolicy>>,
-    policy_after_refresh: Option<CleanupPolicy>,
+    later_policy: Arc<OnceLock<CleanupPolicy>>,
     growth: Growth,
     before: Vec<(Call, Arc<Hook<(), ()>>)>,
     info: Option<Arc<InfoHook<T>>>,
@@ -66,8 +65,7 @@ impl<T: Shared> Hooked<T> {
         Self {
             inner,
             cleanup_policy,
-            refreshed_policy: Arc::default(),
-            policy_after_refresh: None,
+            later_policy: Arc::default(),
             growth,
             before,
             info,
@@ -84,9 +82,9 @@ impl<T: Shared> Hooked<T> {
         Self { cleanup_policy, ..self }
     }
 
-    /// The policy that the log reports once it has read its policy again.
-    pub fn with_changed_cleanup_policy(self, policy: CleanupPolicy) -> Self {
-        Self { policy_after_refresh: Some(policy), ..self }
+    /// Once `later_policy` is set, the log reports that instead.
+    pub fn with_later_cleanup_policy(self, later_policy: Arc<OnceLock<CleanupPolicy>>) -> Self {
+        Self { later_policy, ..self }
     }
 
     pub fn with_growth(self, growth: Growth) -> Self {
@@ -182,14 +180,7 @@ impl<T: Log + Shared> Log for Hooked<T> {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.refreshed_policy.get().copied().unwrap_or(self.cleanup_policy)
-    }
-
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        if let Some(policy) = self.policy_after_refresh {
-            self.refreshed_policy.get_or_init(|| policy);
-        }
-        Ok(())
+        self.later_policy.get().copied().unwrap_or(self.cleanup_policy)
     }
 
     fn growth(&self) -> Growth {

@@ -261,10 +261,6 @@ impl Log for FileReader {
         CleanupPolicy::default()
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     fn append(&self, batch: Batch) -> Appending {
         refuse_all(self.0.reads.stream(), batch, &self.read_only_error())
     }

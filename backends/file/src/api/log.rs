@@ -332,11 +332,6 @@ impl Log for FileLog {
         }
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        // A file log never compacts, and its limits come from the process that writes it.
-        Ok(())
-    }
-
     #[inline]
     fn append(&self, batch: Batch) -> Appending {
         match &self.0 {

@@ -243,6 +243,7 @@ pub(super) fn assemble(
         cluster,
         sender,
         cleanup: Mutex::new(cleanup),
+        cleanup_read_at: Mutex::default(),
         source_check: SourceCheck::default(),
         partitioner_check,
         clients: Arc::clone(clients),

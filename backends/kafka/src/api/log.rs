@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use procession_core::{
@@ -21,6 +21,9 @@ use crate::cluster::{Clients, MetadataClient, describe, name_hash, without_id};
 use crate::config::KafkaOptions;
 use crate::support::errors::{from_code, kind_of};
 use crate::support::{lock, spawn_blocking};
+
+/// Transaction markers leave gaps in most reads of some topics, so a gap refreshes the cleanup policy only this often.
+const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
@@ -115,6 +118,8 @@ pub(super) struct Shared {
     pub(super) sender: Sender,
     /// As of connecting or the last refresh, or why the topic's properties could not be read.
     pub(super) cleanup: Mutex<Result<CleanupPolicy, Code>>,
+    /// When the last refresh of `cleanup` began.
+    pub(super) cleanup_read_at: Mutex<Option<Instant>>,
     pub(super) source_check: SourceCheck,
     pub(super) partitioner_check: PartitionerCheck,
     pub(super) clients: Arc<Clients>,
@@ -165,20 +170,36 @@ impl KafkaLog {
         self.0.state.watermarks.ends(self.0.state.refresher(), Position::End).await
     }
 
+    /// Reads the cleanup policy again if offsets are missing, because compaction may have been turned on.
+    async fn check_gaps(&self, wants: &[Want], chunks: &[Chunk]) -> Result<(), Error> {
+        let has_gap = |chunk: &Chunk| {
+            let from = wants.iter().find(|it| it.partition == chunk.partition).map(|it| it.from);
+            from.is_some_and(|from| from.get() + (chunk.records.len() as u64) < chunk.next.get())
+        };
+        let is_due = chunks.iter().any(has_gap)
+            && lock(&self.0.cleanup).is_ok_and(|policy| !policy.compacts)
+            && lock(&self.0.cleanup_read_at).is_none_or(|at| at.elapsed() >= CLEANUP_READ_EVERY);
+        if !is_due {
+            return Ok(());
+        }
+        let log = self.clone();
+        spawn_blocking("read the cleanup policy", move || log.read_cleanup_policy()).await
+    }
+
     /// Replaces the known policy with the topic's. Blocks.
     fn read_cleanup_policy(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + self.options().connect_within;
+        let started = Instant::now();
+        let deadline = started + self.options().connect_within;
         let described = describe(self.metadata_client(), self.topic(), deadline);
-        let mut known = lock(&self.0.cleanup);
         match described {
-            // The permission is optional, and some clusters never describe a topic.
-            Err(code) if known.is_ok() && kind_of(code) != ErrorKind::Denied => {
+            // The permission is optional.
+            Err(code) if kind_of(code) != ErrorKind::Denied => {
                 let operation = format!("read the cleanup policy of topic \"{}\"", self.topic());
                 return Err(from_code(operation, code));
             }
-            described => *known = described.map(|topic| topic.cleanup_policy()),
+            described => *lock(&self.0.cleanup) = described.map(|topic| topic.cleanup_policy()),
         }
-        drop(known);
+        *lock(&self.0.cleanup_read_at) = Some(started);
         Ok(())
     }
 
@@ -212,11 +233,6 @@ impl Log for KafkaLog {
         policy
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        let log = self.clone();
-        spawn_blocking("read the cleanup policy", move || log.read_cleanup_policy()).await
-    }
-
     fn as_any(&self) -> Option<&dyn std::any::Any> {
         Some(self)
     }
@@ -241,6 +257,7 @@ impl Log for KafkaLog {
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         let state = &self.0.state;
         let mut chunks = state.reader.read(state.refresher(), wants, max).await?;
+        self.check_gaps(wants, &chunks).await?;
         // A log that connected before the upgrade belongs with sources that have no ids either.
         if self.former_uuid().is_some() {
             for chunk in &mut chunks {

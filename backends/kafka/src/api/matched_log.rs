@@ -76,10 +76,6 @@ impl Log for MatchedLog {
         self.log.cleanup_policy()
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        self.if_present(self.log.refresh_cleanup_policy().await).await
-    }
-
     fn as_any(&self) -> Option<&dyn std::any::Any> {
         self.log.as_any()
     }

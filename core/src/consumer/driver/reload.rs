@@ -8,7 +8,7 @@ use crate::ErrorKind;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::executor::Evictable;
-use crate::log::{Chunk, CleanupPolicy, Want};
+use crate::log::{CleanupPolicy, Want};
 use crate::membership::OutOfRange;
 use crate::runtime::yield_now;
 use crate::types::{Budget, Claim, Offset};
@@ -61,24 +61,19 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset, max: Budget) {
             && engine.locked(|state| state.reload_size(claim, offset).is_some())
     };
     let warning = |error| Warning::CatchUpWaits { log: log.info().name.clone(), error };
-    let has_record = |chunk: &Chunk| chunk.records.first().is_some_and(|it| it.offset == offset);
     let request = async || {
         let chunks = log.read(&wants, max).await?;
         // Only an answer that passes the offset shows that its record is gone.
         let chunk = chunks.into_iter().find(|chunk| offset < chunk.next);
-        let chunk = chunk.ok_or_else(|| empty_read(engine).in_partition(partition))?;
-        if !has_record(&chunk) && !may_compact(log.cleanup_policy()) {
-            // Compaction may have been turned on since the log was opened.
-            log.refresh_cleanup_policy().await?;
-        }
-        Ok(chunk)
+        chunk.ok_or_else(|| empty_read(engine).in_partition(partition))
     };
     let read = retry(engine, is_wanted, warning, || request().boxed()).await;
     let now = engine.runtime.now();
     // The read succeeded without this record, so compaction has replaced it. A restart would skip it too.
+    // The read may have shown the log that compaction was turned on.
     let is_replaced = read.is_ok() && may_compact(log.cleanup_policy());
     let error = match read {
-        Ok(mut chunk) if has_record(&chunk) => {
+        Ok(mut chunk) if chunk.records.first().is_some_and(|first| first.offset == offset) => {
             engine.config.rekey(&mut chunk.records);
             return engine.update(|state, effects| state.reloaded(claim, chunk, now, effects));
         }

@@ -243,10 +243,6 @@ impl Log for SharedLog {
         self.host.view().welcome.cleanup
     }
 
-    async fn refresh_cleanup_policy(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     fn append(&self, batch: Batch) -> Appending {
         self.route(batch, |log, batch| {
             log.handles.appender.append_with(batch, OnDrop::Keep, Parker::unpark)

@@ -24,7 +24,6 @@ pub(super) async fn is_any_overtaken(
         return Ok(false);
     };
     let log = &*engine.log(id);
-    log.refresh_cleanup_policy().await?;
     if next.get() - from.get() > OFFSETS_MAX
         || log.cleanup_policy().compacts
         || from < end_of(log, id.partition, Position::Earliest).await?
@@ -37,5 +36,6 @@ pub(super) async fn is_any_overtaken(
         is_found |= held.get(&group).is_some_and(|last| *last < stored.offset);
     });
     search.await.map_err(retry_if_trimmed)?;
-    Ok(is_found)
+    // The search may have shown the log that compaction was turned on.
+    Ok(is_found || log.cleanup_policy().compacts)
 }
