@@ -86,6 +86,8 @@ async fn many_bad_keys_are_parked_although_they_open_the_breaker(site: &Site) {
             fill(site.log.clone(), [(format!("g{key}"), "0".to_owned())]).await;
             site.world.sleep(ms(3_000)).await;
         }
+        // Their last attempts are repeated until two minutes after the breaker has closed.
+        site.world.sleep(2 * MINUTE).await;
     };
     let summary = site.during(builder, fails_keys(60), light_traffic).await;
     assert_eq!((summary.records_parked, site.ledger.done()), (300, RECORDS + 40 - 300));
