@@ -362,7 +362,7 @@ TABLES = {
     "kafka-deploy": ("kafka-deploy",),
     "kafka-window": ("kafka-window-20", "kafka-window-10000"),
     "postgres-rate": ("postgres-batches", "postgres-singles"),
-    "appends": ("append-one", "append-retained", "append-producers"),
+    "appends": ("append-one", "append-in-flight", "append-retained", "append-producers"),
     "consuming": ("consume-warm",),
     "slow-group": ("slow-group",),
     "http": ("http-0ms", "http-10ms"),
