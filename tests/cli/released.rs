@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::support::Folder;
 
-const RELEASES: [&str; 3] = ["92ecc21", "7b546798", "0.1.5"];
+const RELEASES: [&str; 4] = ["92ecc21", "7b546798", "0.1.5", "0.1.6"];
 
 #[test]
 fn released_commands_and_options_are_unchanged() {
