@@ -34,8 +34,9 @@
 //!
 //! `subscribe_for_production` creates three topics beside the source. It retries a transient failure for ten
 //! minutes, cancels a turn after 25 s, and waits out an outage. A key that keeps failing is *parked*: its records
-//! wait in one of those topics until you redrive them. The manual's first page (`docs/tutorial.md`) adds a clean
-//! shutdown, a login and health checks.
+//! wait in one of those topics until you redrive them. Retries and parked keys are logged through `tracing`, so
+//! install a subscriber, such as `tracing_subscriber::fmt().init()`. The manual's first page (`docs/tutorial.md`)
+//! adds a clean shutdown, a login and health checks.
 //!
 //! Without a broker, the same consumer reads a folder:
 //!
