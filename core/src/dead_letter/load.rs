@@ -620,8 +620,11 @@ impl<'a> Indexes<'a> {
         if !loading.needs(partition, stored.offset) {
             return None;
         }
-        if let ControlRecord::Finished { epoch, .. } = control {
-            loading.epochs.finished = loading.epochs.finished.max(Some(epoch));
+        // An empty list only says that a redrive has not crashed its owner.
+        if let ControlRecord::Finished { letters, epoch } = &control
+            && !letters.is_empty()
+        {
+            loading.epochs.finished = loading.epochs.finished.max(Some(*epoch));
         }
         Some((number, control))
     }
