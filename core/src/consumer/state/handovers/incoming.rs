@@ -32,7 +32,9 @@ pub(in crate::consumer::state) struct Incoming {
 
 struct Seen {
     entry: Entry,
-    /// When a load first showed this renewal.
+    /// The renewal that the last load showed. After a late write, it is lower than that of `entry`.
+    loaded: u64,
+    /// When a load first showed that renewal.
     since: Instant,
     /// A load that began a whole lease later has shown no newer one.
     is_expired: bool,
@@ -124,11 +126,19 @@ impl Incoming {
         loaded.frees_keys = self.entries.len() < before;
         for (name, value) in stored {
             let entry = Entry::parse(value);
-            // A write that had failed can still arrive after a later one.
-            if self.entries.get(&name).is_none_or(|old| entry.renewal > old.entry.renewal) {
-                let seen = Seen { entry, since: now, is_expired: false, removed_at: None };
-                self.entries.insert(name, seen);
-                loaded.frees_keys = true;
+            let renewal = entry.renewal;
+            match self.entries.get_mut(&name).filter(|old| renewal <= old.entry.renewal) {
+                // A write that had failed has arrived late. It may have replaced a renewal that no load has shown.
+                Some(old) if renewal != old.loaded && !old.is_expired => {
+                    (old.loaded, old.since) = (renewal, now);
+                }
+                Some(_) => {}
+                None => {
+                    let (since, is_expired, removed_at) = (now, false, None);
+                    let seen = Seen { entry, loaded: renewal, since, is_expired, removed_at };
+                    self.entries.insert(name, seen);
+                    loaded.frees_keys = true;
+                }
             }
         }
         for (name, seen) in &mut self.entries {

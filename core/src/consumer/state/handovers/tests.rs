@@ -204,6 +204,15 @@ fn a_write_that_arrives_after_a_later_one_is_ignored() {
 }
 
 #[test]
+fn a_late_write_restarts_the_lease_because_it_may_hide_a_renewal() {
+    let mut incoming = owner(RUNNING, HandoverMarks::new());
+    load(&mut incoming, "1 2 45000 0 old runs,3,0,=a", 1.0);
+    assert!(load(&mut incoming, RUNNING, 46.0).expired.is_empty());
+    assert_eq!(passage(&incoming, "a", 3), Passage::Hold);
+    assert_eq!(load(&mut incoming, RUNNING, 91.0).expired, [(PARTITION, "old".to_owned())]);
+}
+
+#[test]
 fn a_lease_ends_when_a_load_that_began_after_it_shows_no_renewal() {
     let mut incoming = owner(RUNNING, HandoverMarks::new());
     let renewed = "1 2 45000 0 old runs,3,0,=a";
