@@ -3,13 +3,16 @@
 //! The other partitions may belong to other members, so this member reads them itself: before it admits a chunk, it
 //! reads all partitions up to that chunk's log time.
 
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures::lock::Mutex;
 
+use crate::consumer::driver::dead_letter::read_view;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::Splits;
-use crate::dead_letter::{Spans, read_next};
+use crate::dead_letter::{Spans, read_next, read_offsets};
 use crate::log::{Chunk, Log, Position};
 use crate::resize::Growth;
 use crate::sorted_map::SortedMap;
@@ -22,6 +25,8 @@ use crate::{Error, ErrorKind, wording};
 
 /// What a member reads for one chunk, in equal parts for the partitions. The next chunks catch up with the rest.
 const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
+/// Of a partition's parked groups, this many are read. Each may need a request of its own.
+const PARKED_MAX: usize = 256;
 
 /// The checks of all logs.
 #[derive(Default)]
@@ -110,18 +115,22 @@ impl SplitCheck {
             resizes.iter().rfind(|it| it.routing <= routing),
             resizes.iter().find(|it| it.routing > routing),
         );
-        let (survey, mut spans) = (self.surveys.get_or_insert_default(routing), Spans::new());
+        let mut spans = Spans::new();
         for (number, (earliest, end)) in earliest.into_iter().zip(ends).enumerate() {
             let partition = Partition::new(number as u32);
             let at = |ends: &[Offset]| ends.get(number).copied().unwrap_or_default();
-            let (from, time) = if let Some(known) = survey.get(&partition) {
-                *known
-            } else {
-                let committed = committed(engine, PartitionId::new(self.id, partition)).await?;
-                (first.map_or(committed, |it| at(&it.ends).max(committed)), None)
-            };
-            survey.insert(partition, (from, time));
             let end = following.map_or(end, |it| at(&it.ends).min(end));
+            let known = self.surveys.get(&routing).and_then(|it| it.get(&partition)).copied();
+            let (from, time) = if let Some(known) = known {
+                known
+            } else {
+                let id = PartitionId::new(self.id, partition);
+                let start = first.map_or(Offset::ZERO, |it| at(&it.ends));
+                let committed = committed(engine, id).await?;
+                self.see(engine, partition, &parked(engine, id, start..committed.min(end)).await?);
+                (start.max(committed), None)
+            };
+            self.surveys.get_or_insert_default(routing).insert(partition, (from, time));
             let span = from.max(earliest)..end;
             if !span.is_empty() && time <= Some(last.log_time) {
                 spans.insert(partition, span);
@@ -149,13 +158,29 @@ impl SplitCheck {
     }
 }
 
-/// Records below this offset are finished, so they cannot be overtaken.
+/// Records below this offset are finished or parked.
 async fn committed(engine: &Engine, id: PartitionId) -> Result<Offset, Error> {
     let (subscription, log) = (Arc::clone(&engine.config.subscription), engine.config.log_uuid(id));
     match engine.store.read(&Key { subscription, log, partition: id.partition }).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Offset::ZERO),
         read => Ok(read?.unwrap_or_default().next),
     }
+}
+
+/// The first records of the groups that were parked last within `offsets`.
+async fn parked(
+    engine: &Engine,
+    id: PartitionId,
+    offsets: Range<Offset>,
+) -> Result<Vec<Stored>, Error> {
+    if offsets.is_empty() || engine.loaders.is_empty() {
+        return Ok(Vec::new());
+    }
+    let view = read_view(engine, id, &mut HashMap::new()).await?;
+    let all: BTreeSet<_> = view.held_offsets().filter(|it| offsets.contains(it)).collect();
+    let wanted = all.into_iter().rev().take(PARKED_MAX).collect();
+    let (records, _) = read_offsets(&*engine.log(id), id.partition, &wanted, Stored::clone).await?;
+    Ok(records.into_values().collect())
 }
 
 fn retry_if_trimmed(error: Error) -> Error {

@@ -52,6 +52,11 @@ impl View {
         Self { removals, ..self }
     }
 
+    /// The source offset at which each held group begins.
+    pub(crate) fn held_offsets(&self) -> impl Iterator<Item = Offset> {
+        self.held.iter().flat_map(|groups| groups.values()).map(|group| group.source)
+    }
+
     pub(crate) fn starting_at(self, earliest: Offset) -> Self {
         Self { earliest, ..self }
     }
