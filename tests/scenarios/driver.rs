@@ -14,7 +14,7 @@ use procession_sim::Machine;
 use procession_tokio::Tokio;
 
 use crate::coverage::PASSED_BY_SEEK;
-use crate::history::{Event, Fault, Listed, Member, Reply};
+use crate::history::{Event, Fault, Listed, Member};
 use crate::logs::Logs;
 use crate::member::{self, Running};
 use crate::operator::Operator;
@@ -367,10 +367,7 @@ impl Driver {
     /// Applies a remedy that the `refusal` names. If a crash precedes the commit that records a letter, and a seek then
     /// passes the letter, the consumer cannot tell that from a restored park log.
     async fn release_passed(&mut self, letters: &[Listed], refusal: &Error) -> Result<(), Fault> {
-        let follows_crash_and_seek = (self.world.state().events.iter())
-            .skip_while(|it| !matches!(it, Event::Crashed(_)))
-            .any(|it| matches!(it, Event::Returned(Reply::Moved { .. })));
-        if !follows_crash_and_seek {
+        if !self.world.has_seek_after_crash() {
             return Err(Fault::new("needless refusal", refusal.to_string()));
         }
         self.world.fire(PASSED_BY_SEEK);

@@ -30,7 +30,7 @@ pub(crate) enum Event {
     },
     /// `park_when_full` reported that it parks this record and its successors.
     ParkedWhenFull(Place),
-    /// A warning said that this record was not redriven, because another member has its key.
+    /// A warning said that this record was not redriven, because another member has its key or a seek has passed it.
     RedriveRefused(Place),
     /// A warning said that a partition's uncommitted records run again.
     Reclaimed,

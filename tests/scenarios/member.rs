@@ -15,6 +15,7 @@ use procession::{
 };
 use procession_slots::{Slots, SlotsOptions};
 
+use crate::coverage::PASSED_BY_SEEK;
 use crate::history::{Event, Member, Version};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
 use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, Step, tenant_of};
@@ -157,6 +158,13 @@ fn note(world: &World, warning: &Warning) {
             world.record(Event::ParkedWhenFull((partition.partition, *offset)));
         }
         Warning::Failed { partition, offset, error, .. } if error.contains("not redriven") => {
+            world.record(Event::RedriveRefused((partition.partition, *offset)));
+        }
+        // The refusal of `Driver::release_passed`, for a redrive that was requested before the claim.
+        Warning::Failed { partition, offset, error, .. }
+            if error.contains("its redrive is cancelled") && world.has_seek_after_crash() =>
+        {
+            world.fire(PASSED_BY_SEEK);
             world.record(Event::RedriveRefused((partition.partition, *offset)));
         }
         _ => {}

@@ -33,6 +33,8 @@ pub(crate) struct Model<'a> {
     replay_is_blocked: bool,
     /// A call to the controls has failed, so even a member that stops cleanly may have lost the result of a handover.
     is_troubled: bool,
+    /// The names of the stored entries of handovers. Their results may not be committed yet.
+    entries: BTreeSet<String>,
     refused: bool,
 }
 
@@ -106,6 +108,7 @@ impl<'a> Model<'a> {
             resized: false,
             replay_is_blocked: false,
             is_troubled: false,
+            entries: BTreeSet::new(),
             refused: false,
         };
         let mut in_flight = None;
@@ -232,7 +235,9 @@ impl<'a> Model<'a> {
             Event::StoredResume(key) => self.stored_pauses.retain(|(_, it), _| it != key),
             Event::Returned(reply) => self.returned(reply),
             Event::Failed(error) => return Err(Fault::new("call failed", error)),
-            Event::Receipt(..) | Event::Called(_) | Event::Entry(..) => {}
+            Event::Entry(_, name, Some(_)) => _ = self.entries.insert(name.clone()),
+            Event::Entry(_, name, None) => _ = self.entries.remove(name),
+            Event::Receipt(..) | Event::Called(_) => {}
         }
         Ok(())
     }
@@ -404,11 +409,13 @@ impl<'a> Model<'a> {
             Reply::Skipped { id, was_finished: false } if is_live => {
                 self.record(*id).make_optional();
             }
-            Reply::Moved { to, .. } if is_live => {
+            Reply::Moved { to, letters, .. } if is_live => {
                 let is_passed =
                     |(at, offset): &Place| to.get(at).is_some_and(|to| *offset < to.start);
                 for (id, record) in &mut self.records {
-                    if self.places.get(id).is_some_and(is_passed) && record.stale_letter.is_none() {
+                    let keeps_letter =
+                        record.stale_letter.is_some() && letters.iter().any(|it| it.id == *id);
+                    if self.places.get(id).is_some_and(is_passed) && !keeps_letter {
                         record.make_optional();
                     }
                 }
@@ -524,7 +531,9 @@ impl<'a> Model<'a> {
             let detached =
                 self.scenario.policy == OnFailure::DeadLetter || self.released.contains(&key);
             let parked = Record { key, failed: true, detached, ..Record::default() };
-            let unfinished = matches!(record.need, Need::Must | Need::May);
+            // A seek does not know the results of a handover that no owner has committed.
+            let unfinished = matches!(record.need, Need::Must | Need::May)
+                || record.succeeded && !self.entries.is_empty();
             match (letter, record.stale_letter.filter(|_| unfinished)) {
                 // Its letter is listed until the next claim.
                 _ if is_passed && record.need == SKIPPED => {}

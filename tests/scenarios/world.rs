@@ -9,7 +9,7 @@ use futures::future::AbortHandle;
 use procession::{Record, Runtime};
 
 use crate::handovers::{Controls, Watch};
-use crate::history::{Event, Member, Version};
+use crate::history::{Event, Member, Reply, Version};
 use crate::outputs::Attempt;
 use crate::scenario::{Feature, Handling, Id, Key, Scenario};
 
@@ -91,6 +91,12 @@ impl World {
 
     pub(crate) fn fire(&self, feature: &'static str) {
         self.state().fired.insert(feature);
+    }
+
+    pub(crate) fn has_seek_after_crash(&self) -> bool {
+        (self.state().events.iter())
+            .skip_while(|it| !matches!(it, Event::Crashed(_)))
+            .any(|it| matches!(it, Event::Returned(Reply::Moved { .. })))
     }
 
     pub(crate) async fn sleep_ms(&self, ms: u64) {
