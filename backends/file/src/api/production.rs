@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use procession_core::production::{LETTERS_RETAIN_FOR, Past, Role, Setup, shell_word};
-use procession_core::{ConsumerBuilder, Error, ErrorKind, Log, OffsetStore, spawn_blocking};
+use procession_core::{ConsumerBuilder, Error, Log, OffsetStore, spawn_blocking};
 
 use super::file_reader::FileReader;
 use super::log::FileLog;
@@ -30,7 +30,7 @@ impl FileLog {
     /// If the future is dropped, the park log may have been created. The call can be repeated.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) if the park log holds other records, or if it is missing and:
+    /// [`Config`](procession_core::ErrorKind::Config) if the park log holds other records, or if it is missing and:
     /// - the progress has parked keys;
     /// - it would be on another file system than this log, as when this log's folder is the root of a volume.
     ///
@@ -78,7 +78,7 @@ impl OpenOptions {
     pub async fn share_if_possible(self) -> Result<FileLog, Error> {
         #[cfg(unix)]
         match self.clone().shared().await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => {}
+            Err(error) if error.kind() == procession_core::ErrorKind::Unsupported => {}
             shared => return shared,
         }
         self.await
