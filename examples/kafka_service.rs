@@ -17,6 +17,7 @@ use std::env;
 use procession::admin::{self, Admin};
 use procession::{BoxError, ConsumerSettings, Failure, KafkaLog, Tokio, Turn};
 use tokio::net::TcpListener;
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
@@ -46,6 +47,7 @@ async fn main() -> Result<(), BoxError> {
     let app = axum::Router::new().nest_service("/admin", admin.router()?);
     let listener = TcpListener::bind(address).await?;
 
+    #[cfg(unix)]
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let (mut received, handle) = (signal(kind)?, consumer.handle());
         tokio::spawn(async move {
