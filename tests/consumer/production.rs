@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Mutex;
-use std::thread;
 
 use futures::executor::block_on;
 use procession::{
@@ -65,7 +64,7 @@ fn consumers_that_start_together_share_one_park_log() {
     for _ in 0..5 {
         let folder = tempfile::tempdir().unwrap();
         let log = source(folder.path(), [Record::new("a", "bad")]);
-        let mut builders: Vec<_> = thread::scope(|scope| {
+        let mut builders: Vec<_> = std::thread::scope(|scope| {
             let starts = [(); 4].map(|()| scope.spawn(|| subscribe(&log, "billing").unwrap()));
             starts.map(|it| it.join().unwrap()).into()
         });
