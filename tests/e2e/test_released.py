@@ -108,7 +108,7 @@ def test_a_command_writes_to_the_logs_of_a_release(shared: "Shared", old: Path, 
 def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrade(
     run: Run, release: str, old: Path, kind: str
 ) -> None:
-    """Four rolling deploys beside slow turns. The downgrade begins as soon as no status has a `handed_over` key."""
+    """Four rolling deploys beside slow turns. The downgrade begins as soon as docs/upgrading.md allows it."""
     if release != "7b192494":
         pytest.skip("only the last release without the setting is deployed")
     group = Group(run, kind, old / "procession")
@@ -121,10 +121,17 @@ def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrad
             group.start_slow_turns(slow_s)
             member.process.send_signal(signal.SIGTERM)
 
-    def has_handed_over() -> bool:
+    def statuses() -> list[dict]:
         run.environment["PROCESSION_ADMIN_TOKEN"] = TOKEN
-        statuses = (run.cli("admin", "--url", it.admin, "status", "--json").text() for it in members)
-        return any('"handed_over":[{' in status for status in statuses)
+        return [json.loads(run.cli("admin", "--url", it.admin, "status", "--json").lines()[0]) for it in members]
+
+    def may_downgrade() -> bool:
+        if any(it.process.is_running() for it in group.members if it not in members):
+            return False
+        current = statuses()
+        # A handover is in no member's status until its partition has a new owner.
+        owned = {it["partition"] for status in current for it in status["partitions"]}
+        return len(owned) == group.partitions and not any(status["handed_over"] for status in current)
 
     for member in members:
         member.wait_for_work()
@@ -133,8 +140,8 @@ def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrad
         member.process.ended()
     deploy(2000, None)
     deploy(None, None, last_slow_s=20)
-    wait_until(has_handed_over, "a handover in a status", poll_s=0.5)
-    wait_until(lambda: not has_handed_over(), "the end of all handovers", poll_s=0.5)
+    wait_until(lambda: any(it["handed_over"] for it in statuses()), "a handover in a status", poll_s=0.5)
+    wait_until(may_downgrade, "the end of all handovers", poll_s=0.5)
     deploy(None, old / "procession")
     outcome = group.finish()
     print(outcome)

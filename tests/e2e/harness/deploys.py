@@ -107,17 +107,18 @@ class Group:
     def __init__(self, run: Run, kind: str, cli: Path | None = None) -> None:
         self.run, self.is_kafka = run, kind != "postgres"
         self.properties = list(PROPERTIES.get(kind, []))
+        self.partitions = 6 if self.is_kafka else 8
         self.members: list[Member] = []
         self._sent: Counter[str] = Counter()
         self._lock, self._quiet = threading.Lock(), threading.Event()
         program = str(cli or run.binary)
         if self.is_kafka:
-            self.name = run.kafka.new_topic(6)
+            self.name = run.kafka.new_topic(self.partitions)
             self.log = run.kafka.log(self.name)
         else:
             self.name, self._database = "billing", run.postgres.new_database()
             self.log = f"{self._database}?log=orders"
-            run.start([program, "create", self.log]).ended()
+            run.start([program, "create", self.log, f"--partitions={self.partitions}"]).ended()
         self.config = run.start([program, "init", self.log, "--subscription", self.name]).ended().output.read_text()
         command = [program, "send", self.log, "--key=key"]
         self._sender = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, bufsize=0)
