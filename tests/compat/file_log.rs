@@ -293,13 +293,15 @@ fn a_released_handover_holds_its_running_key_and_keeps_its_result() {
     let consumer = log.subscribe("billing").build().unwrap();
     let (handle, (sender, handled)) = (consumer.handle(), mpsc::channel());
     let run = consumer.run_local(async |turn: Turn| {
-        let held = handle.status().await.handed_over.into_iter().map(|it| (it.key, it.runs_on));
+        // Until its result is committed, the finished key is listed too, without a member.
+        let listed = handle.status().await.handed_over.into_iter();
+        let held = listed.filter_map(|it| Some((it.key, it.runs_on?)));
         handle.request_shutdown();
         sender.send((turn.offset().get(), held.collect::<Vec<_>>()))
     });
     block_on(run).unwrap();
     // Offset 0 has finished on the old member, and offsets 1 and 3 have the key that still runs there.
-    let held = vec![(Some("running".into()), Some("old".to_owned()))];
+    let held = vec![(Some("running".into()), "old".to_owned())];
     assert_eq!(handled.try_iter().collect::<Vec<_>>(), [(2, held)]);
 }
 
