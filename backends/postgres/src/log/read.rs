@@ -19,19 +19,20 @@ pub(crate) async fn records(
     max: Budget,
 ) -> Result<Vec<Chunk>, Error> {
     shared.show_interest();
-    let chunks = match fetch(shared, wants, max).await {
-        // After a promotion, the first refresh moves the ends past every offset of the lost history.
-        Err(error) if error.kind() == ErrorKind::NotYetWritten => {
-            shared.refresh_what_fits().await?;
-            fetch(shared, wants, max).await?
+    let mut is_refreshed = false;
+    loop {
+        let tick = shared.tick();
+        match fetch(shared, wants, max).await {
+            // The handle then also knows the routing epoch of each record.
+            Ok(chunks) if shared.confirm(&chunks, tick).await => return Ok(chunks),
+            Ok(_) => {}
+            // After a promotion, the first refresh moves the ends past every offset of the lost history.
+            Err(error) if error.kind() == ErrorKind::NotYetWritten && !is_refreshed => {}
+            Err(error) => return Err(error),
         }
-        result => result?,
-    };
-    let newest = chunks.iter().filter_map(|it| Some(it.records.last()?.routing)).max();
-    if newest > Some(shared.layout().0.routing) {
         shared.refresh_what_fits().await?;
+        is_refreshed = true;
     }
-    Ok(chunks)
 }
 
 pub(crate) async fn ends(shared: &Shared, at: Position) -> Result<Vec<Offset>, Error> {

@@ -4,16 +4,15 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use procession_core::{
-    CleanupPolicy, Error, ErrorKind, LogInfo, Offset, Resize, RoutingEpoch, Version,
+    Chunk, CleanupPolicy, Error, ErrorKind, LogInfo, Offset, Resize, RoutingEpoch, Version,
 };
 use sqlx::postgres::PgRow;
 use tokio::sync::{Notify, watch};
 
 use crate::db::{Db, Statement, column, one, runtime_gone};
 
-/// A failover can lose a resize, and another can then get its routing epoch. A failover raises the tick by at least
-/// this much, so known resizes are read again after that many.
-const RESIZES_VALID_TICKS: i64 = 1_000_000;
+/// A restart or a failover of the server raises the tick by at least this much.
+const RESTART_TICKS: i64 = 1_000_000;
 
 pub(crate) struct Shared {
     pub(crate) db: Db,
@@ -31,6 +30,8 @@ struct State {
     tick: i64,
     info: Arc<LogInfo>,
     readable: NonZeroU32,
+    /// As of `tick`.
+    ends: Vec<Offset>,
     version: Version,
     /// Why no more changes are announced.
     failure: Option<Error>,
@@ -52,6 +53,7 @@ impl Shared {
             tick: 0,
             info,
             readable,
+            ends: Vec::new(),
             version: Version::NEVER,
             failure: None,
             problem: None,
@@ -116,10 +118,30 @@ impl Shared {
 
     /// Like [`poll`](Self::poll), but copies nothing while another session has the log's lock.
     pub(super) async fn try_poll(&self, db: &Db) -> Result<(), Error> {
+        let seen = self.tick();
         let statement = Statement::new("SELECT * FROM procession_log_try_poll($1, $2)");
-        let statement = statement.bind(self.id).bind(self.tick());
-        self.apply(&db.run(self.operation("read"), statement).await.map_err(explain_full)?)
-            .map(drop)
+        let statement = statement.bind(self.id).bind(seen);
+        let mut rows = db.run(self.operation("read"), statement).await.map_err(explain_full)?;
+        // Without the lock, the function does not check whether the restarted server has lost `seen`.
+        if column::<i64>(one(&rows)?, 0)? - seen >= RESTART_TICKS {
+            rows = db
+                .run(self.operation("read"), self.poll_statement())
+                .await
+                .map_err(explain_full)?;
+        }
+        self.apply(&rows).map(drop)
+    }
+
+    /// Makes sure that this handle has seen the tick of these chunks, which were read after it had seen `before`. Only
+    /// a tick can show later that a restored copy has lost them. Returns false if they must be read again.
+    pub(super) async fn confirm(&self, chunks: &[Chunk], before: i64) -> bool {
+        let is_seen = || {
+            let state = self.state.borrow();
+            let end = |chunk: &Chunk| state.ends.get(chunk.partition.get() as usize);
+            state.tick - before < RESTART_TICKS
+                && chunks.iter().all(|chunk| end(chunk).is_some_and(|end| chunk.next <= *end))
+        };
+        is_seen() || self.try_poll(&self.db).await.is_ok() && is_seen()
     }
 
     /// The number of the newest state that this handle has seen.
@@ -164,7 +186,8 @@ impl Shared {
         let cache = || self.resizes.lock().unwrap_or_else(PoisonError::into_inner);
         let ((read_at, known), tick) = (cache().clone(), self.tick());
         let newest = known.last().map_or(RoutingEpoch::FIRST, |it| it.routing);
-        if newest == self.layout().0.routing && tick - read_at < RESIZES_VALID_TICKS {
+        // A failover can lose a resize, and another can then get its routing epoch.
+        if newest == self.layout().0.routing && tick - read_at < RESTART_TICKS {
             return Ok(known);
         }
         let sql = "SELECT routing, before, after, ends FROM procession_log_history($1)";
@@ -196,6 +219,7 @@ impl Shared {
                     Arc::new(LogInfo { partitions, routing, ..LogInfo::clone(&state.info) });
             }
             (state.tick, state.readable) = (tick, count(ends.len() as i32));
+            state.ends.clone_from(&ends);
             state.version.0 += 1;
             true
         });

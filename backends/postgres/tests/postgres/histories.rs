@@ -6,7 +6,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use procession_core::{BoxFuture, Failure, Log, Output, Policy, Position, Record, Turn};
+use procession_core::{
+    BoxFuture, Budget, Failure, Log, Offset, Output, Partition, Policy, Position, Record, Turn,
+    Want,
+};
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
 use procession_testkit::hooked::Hooked;
@@ -16,6 +19,8 @@ use tokio::sync::watch;
 use crate::support::{
     Proxy, Server, Tagging, commit, eventually, execute, number, payloads, read_all,
 };
+
+const RESTORES: &str = "SELECT count(*) FROM procession_log_restores";
 
 #[derive(Clone, Copy)]
 enum Successor {
@@ -59,6 +64,12 @@ impl Failover {
         let finished = "SELECT coalesce(sum(next), 0)::BIGINT FROM procession_log_progress";
         eventually("they are committed", async || number(&self.pool, finished).await == count)
             .await;
+    }
+
+    /// Counts the records from this offset on.
+    async fn read_from(&self, offset: u64) -> usize {
+        let (partition, from, max) = (Partition::new(0), Offset::new(offset), Budget::MAX);
+        self.log.read(&[Want { partition, from, max }], max).await.unwrap()[0].records.len()
     }
 
     /// Starts a second primary, which lacks all later writes, and logs its statements.
@@ -257,14 +268,58 @@ async fn a_restored_copy_is_noticed_after_producers_have_refilled_it() {
     for _ in 0..5 {
         other.producer().send(Record::new("key", "new")).await.unwrap();
     }
-    let restores = "SELECT count(*) FROM procession_log_restores";
-    assert_eq!(number(&new, restores).await, 0);
+    assert_eq!(number(&new, RESTORES).await, 0);
     it.proxy.point_at(&url);
     it.server.crash();
     for log in [&it.log, &other] {
         log.ends(Position::End).await.unwrap();
-        assert_eq!(number(&new, restores).await, 1);
+        assert_eq!(number(&new, RESTORES).await, 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_restored_copy_is_noticed_if_the_last_read_has_returned_a_lost_record() {
+    let it = Failover::start().await;
+    it.log.ends(Position::End).await.unwrap();
+    assert_eq!(it.read_from(0).await, 6);
+    let (url, new) = it.fork(Successor::Copy).await;
+    let old = PgPool::connect(&it.server.url).await.unwrap();
+    it.log.producer().send(Record::new("key", "lost")).await.unwrap();
+    assert_eq!(it.read_from(6).await, 1);
+    // This is quicker than a crash, so it precedes the handle's next check for records.
+    it.proxy.point_at(&url);
+    let others = "backend_type = 'client backend' AND pid <> pg_backend_pid()";
+    execute(
+        &old,
+        &format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}"),
+    )
+    .await;
+    it.server.crash();
+    it.log.ends(Position::End).await.unwrap();
+    assert_eq!(number(&new, RESTORES).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_restored_copy_is_noticed_although_another_session_has_the_lock_of_its_log() {
+    let it = Failover::start().await;
+    it.log.ends(Position::End).await.unwrap();
+    assert_eq!(it.read_from(0).await, 6);
+    let (url, new) = it.fork(Successor::Copy).await;
+    it.log.producer().send(Record::new("key", "lost")).await.unwrap();
+    it.log.ends(Position::End).await.unwrap();
+    let tick = "SELECT procession_log_tick(id) FROM procession_logs";
+    execute(&new, tick).await;
+    let mut lock = new.begin().await.unwrap();
+    sqlx::raw_sql(tick).execute(&mut *lock).await.unwrap();
+    it.proxy.point_at(&url);
+    it.server.crash();
+    let search = "grep -c procession_log_try_poll replica.log || true";
+    eventually("the handle checks for records", async || it.server.run(search) != "0").await;
+    lock.rollback().await.unwrap();
+    it.log.ends(Position::End).await.unwrap();
+    assert_eq!(number(&new, RESTORES).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
