@@ -62,7 +62,7 @@ async fn maintain(shared: &Arc<Shared>) {
     let (mut schedule, mut is_failing) = (Schedule::of(shared), false);
     while schedule.next().await {
         // Also shows a resize to a handle that only sends. A failure must not keep retention from freeing space.
-        let result = shared.poll().await.and(maintain_once(shared).await);
+        let result = shared.poll(&shared.db).await.and(maintain_once(shared).await);
         if let Some(error) = result.as_ref().err().filter(|_| !is_failing && !shared.db.is_closed())
         {
             tracing::warn!(target: "procession::postgres", "housekeeping has failed; retrying: {error}");

@@ -29,8 +29,7 @@ pub(crate) struct Shared {
 struct State {
     tick: i64,
     info: Arc<LogInfo>,
-    readable: NonZeroU32,
-    /// As of `tick`.
+    /// Of each readable partition, as of `tick`.
     ends: Vec<Offset>,
     version: Version,
     /// Why no more changes are announced.
@@ -48,16 +47,9 @@ struct Polled {
 
 impl Shared {
     pub(crate) fn new(db: Db, id: i32, info: LogInfo, cleanup: CleanupPolicy) -> Self {
-        let (readable, info) = (info.partitions, Arc::new(info));
-        let state = State {
-            tick: 0,
-            info,
-            readable,
-            ends: Vec::new(),
-            version: Version::NEVER,
-            failure: None,
-            problem: None,
-        };
+        let (ends, info) = (vec![Offset::ZERO; info.partitions.get() as usize], Arc::new(info));
+        let state =
+            State { tick: 0, info, ends, version: Version::NEVER, failure: None, problem: None };
         let (state, resizes) = (watch::Sender::new(state), Mutex::default());
         Self { db, id, cleanup, state, interest: Notify::new(), resizes }
     }
@@ -65,7 +57,7 @@ impl Shared {
     /// The properties and the number of readable partitions, as of one moment.
     pub(crate) fn layout(&self) -> (Arc<LogInfo>, NonZeroU32) {
         let state = self.state.borrow();
-        (Arc::clone(&state.info), state.readable)
+        (Arc::clone(&state.info), count(state.ends.len() as i32))
     }
 
     pub(crate) fn operation(&self, action: &str) -> String {
@@ -105,15 +97,9 @@ impl Shared {
     }
 
     /// Copies some committed records into the log, and announces its state.
-    pub(super) async fn poll(&self) -> Result<(), Error> {
-        self.apply(
-            &self
-                .db
-                .run(self.operation("read"), self.poll_statement())
-                .await
-                .map_err(explain_full)?,
-        )
-        .map(drop)
+    pub(super) async fn poll(&self, db: &Db) -> Result<(), Error> {
+        let rows = db.run(self.operation("read"), self.poll_statement()).await;
+        self.apply(&rows.map_err(explain_full)?).map(drop)
     }
 
     /// Like [`poll`](Self::poll), but copies nothing while another session has the log's lock.
@@ -121,13 +107,10 @@ impl Shared {
         let seen = self.tick();
         let statement = Statement::new("SELECT * FROM procession_log_try_poll($1, $2)");
         let statement = statement.bind(self.id).bind(seen);
-        let mut rows = db.run(self.operation("read"), statement).await.map_err(explain_full)?;
+        let rows = db.run(self.operation("read"), statement).await.map_err(explain_full)?;
         // Without the lock, the function does not check whether the restarted server has lost `seen`.
         if column::<i64>(one(&rows)?, 0)? - seen >= RESTART_TICKS {
-            rows = db
-                .run(self.operation("read"), self.poll_statement())
-                .await
-                .map_err(explain_full)?;
+            return self.poll(db).await;
         }
         self.apply(&rows).map(drop)
     }
@@ -218,7 +201,7 @@ impl Shared {
                 state.info =
                     Arc::new(LogInfo { partitions, routing, ..LogInfo::clone(&state.info) });
             }
-            (state.tick, state.readable) = (tick, count(ends.len() as i32));
+            state.tick = tick;
             state.ends.clone_from(&ends);
             state.version.0 += 1;
             true
