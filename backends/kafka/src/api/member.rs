@@ -21,7 +21,7 @@ use super::members::MemberLookup;
 use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, progress_of};
 use super::seat::KafkaSeat;
 use super::topic_state::TopicState;
-use super::transactions;
+use super::{predecessor, transactions};
 use crate::append::Outputs;
 use crate::config::client_id;
 use crate::group::{
@@ -73,13 +73,18 @@ impl KafkaLog {
     /// - Setting `drain_within` raises `max.poll.interval.ms` as needed, up to a day. The default
     ///   drain is lowered to a third of a short interval, with a warning.
     /// - At a shutdown, the drain and the last commit share `drain_within`. The commit always gets
-    ///   6 s, and leaving the consumer group 12 s, or 1 s during an outage. A member can leave only
-    ///   between rebalances. If one lasts longer than that, the run ends with
-    ///   [`Timeout`](ErrorKind::Timeout) after its last commit.
+    ///   6 s, and leaving the consumer group 12 s, or 1 s during an outage. A commit waits
+    ///   behind a rebalance of the classic protocols. If that lasts too long, the member leaves
+    ///   without it, and the run ends with [`Timeout`](ErrorKind::Timeout).
     /// - After half a session without a successful commit, a member starts no more turns, and logs
     ///   why. This happens when brokers are unreachable, or a rebalance waits for a killed member.
     ///   Its uncommitted work is repeated only if it crashes, or another member claims the
     ///   partitions. With your own `store`, the member probes the coordinator instead.
+    /// - After four fifths of a session without an accepted heartbeat, it also cancels its running
+    ///   turns, and reports `Warning::TurnsCancelled`. A rebalance that waits for other members
+    ///   cancels none.
+    /// - A member that restarts after a crash with the same default name joins when its old session
+    ///   has expired. Otherwise the rebalance would stop the other members.
     /// - A member that was frozen starts nothing until the coordinator has confirmed its membership,
     ///   or a session has passed.
     /// - After an outage that outlasts the session, librdkafka may log that a member with a
@@ -317,6 +322,7 @@ impl Membership for Member {
                 reply => break reply?,
             }
         }
+        predecessor::until_evicted(log, subscription, &*inlet).await;
         let (own, own_group) = (log.clone(), group.clone());
         let adopt = move || adopt_copies(own, &own_group, &infos);
         // Under `exactly_once`, the claims refuse such commits.

@@ -12,6 +12,7 @@ mod offset_client;
 mod origins;
 mod partitioner;
 mod pattern;
+mod predecessor;
 mod production;
 mod seat;
 mod source_check;

@@ -23,8 +23,8 @@ use crate::support::{lock, number, sleep_until};
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The timeout for leaving while no broker is reachable.
 const LEAVE_WHILE_DOWN_WITHIN: Duration = Duration::from_secs(1);
-/// The timeout for leaving after the seat was dropped.
-const LEAVE_IN_BACKGROUND_WITHIN: Duration = Duration::from_secs(12);
+/// The timeout for leaving after the seat was dropped, and the least during a rebalance.
+const LEAVE_WITHIN: Duration = Duration::from_secs(12);
 
 /// Dropping it leaves the group in the background.
 pub(super) struct KafkaSeat {
@@ -113,8 +113,14 @@ impl Seat for KafkaSeat {
     async fn leave(&self, deadline: Instant) -> Result<(), Error> {
         self.has_joined.store(false, Ordering::SeqCst);
         let is_down = self.mailbox.is_down();
-        let deadline =
-            if is_down { deadline.min(Instant::now() + LEAVE_WHILE_DOWN_WITHIN) } else { deadline };
+        let deadline = if is_down {
+            deadline.min(Instant::now() + LEAVE_WHILE_DOWN_WITHIN)
+        } else if self.mailbox.is_joining() {
+            // The consumer takes a last commit that has timed out behind the join for an outage.
+            deadline.max(Instant::now() + LEAVE_WITHIN)
+        } else {
+            deadline
+        };
         let (reply, left) = oneshot::channel();
         if self.mailbox.send(|it| it.leave = Some(LeaveRequest { deadline, reply })).is_none() {
             return Ok(());
@@ -127,8 +133,7 @@ impl Seat for KafkaSeat {
         }
         if !is_down && Instant::now() >= deadline {
             return Err(Error::new(ErrorKind::Timeout, "leave the consumer group").with_hint(
-                "a rebalance is still waiting for another member, or the group coordinator did not \
-                 respond; it will remove this member after `session.timeout.ms`",
+                "the group coordinator did not respond; it will remove this member after `session.timeout.ms`",
             ));
         }
         let cause =
@@ -146,7 +151,7 @@ impl Drop for KafkaSeat {
         if self.ended.peek().is_some() {
             return;
         }
-        let (deadline, reply) = (Instant::now() + LEAVE_IN_BACKGROUND_WITHIN, oneshot::channel().0);
+        let (deadline, reply) = (Instant::now() + LEAVE_WITHIN, oneshot::channel().0);
         self.mailbox.send(|commands| {
             commands.leave.get_or_insert(LeaveRequest { deadline, reply });
         });

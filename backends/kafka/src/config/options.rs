@@ -36,8 +36,10 @@ use crate::router::{Murmur2, splits_partitions};
 /// | `resize` | Topic | Alter |
 /// | | Its consumer groups; to list them all, the cluster | Describe |
 /// | Check retention, compaction and the size limit | The source, and the park, controls and progress topics | DescribeConfigs |
+/// | Read the session under [`Protocol::Consumer`] | The consumer group | DescribeConfigs |
 ///
-/// A client also works without DescribeConfigs. It then warns once, and accepts a topic that loses parked records.
+/// A client also works without DescribeConfigs. It then warns once, accepts a topic that loses parked records, and
+/// assumes a session of 45 s.
 ///
 /// # Rejected credentials
 /// When a broker rejects the credentials, sends and reads fail with `Denied` within seconds. A

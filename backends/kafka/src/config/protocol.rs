@@ -14,6 +14,9 @@ pub enum Protocol {
     /// revokes and reassigns all partitions. This is the traditional default of Kafka clients.
     Eager,
     /// Server-side assignment (KIP-848, Kafka 4.0 or later). The broker chooses the assignor and
-    /// the session timeout. Experimental.
+    /// the session timeout, which a member reads with DescribeConfigs on its group. Experimental.
+    ///
+    /// A rolling deploy can change to it from [`Eager`](Self::Eager). To change from
+    /// [`Cooperative`](Self::Cooperative), stop all members first.
     Consumer,
 }

@@ -151,11 +151,16 @@ impl Settings {
         self.millis("session.timeout.ms", 45_000)
     }
 
+    /// `heartbeat.interval.ms`.
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        self.millis("heartbeat.interval.ms", 3_000)
+    }
+
     /// Refuses a heartbeat interval that is not below the session timeout. The member would be
     /// evicted repeatedly, without an explanation.
     pub(crate) fn check_session(&self) -> Result<(), Error> {
         let session = self.session();
-        let heartbeat = self.millis("heartbeat.interval.ms", 3_000);
+        let heartbeat = self.heartbeat_interval();
         if heartbeat < session {
             return Ok(());
         }

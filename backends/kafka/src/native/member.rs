@@ -25,6 +25,7 @@ use super::code::{self, RawCode, outcome};
 use super::event::{EventKind, allow_new_group, locations};
 use super::feed::{Callbacks, Feed};
 use super::ffi::{array, logged, millis, result, text};
+use super::heartbeats::Contact;
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::responses::{Responses, watch};
@@ -33,7 +34,7 @@ use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
 use crate::support::lock;
-use crate::support::wording::{CHANGED_ID, NO_CONSUMER_PROTOCOL};
+use crate::support::wording::{CHANGED_ID, HEARTBEAT_FAILED, NO_CONSUMER_PROTOCOL};
 
 /// How often leaving checks the member id. No event says that it was cleared.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(10);
@@ -102,7 +103,7 @@ impl GroupClient {
         let (mut config, rebootstrap) = Rebootstrap::enable(config);
         // `on_log` needs these lines. `topic` has its line too, but also a dozen for each partition that starts or
         // stops, and queuing each of them takes time in proportion to those before it.
-        config.debug("metadata");
+        config.debug("metadata,consumer");
         if config.get("group.protocol") == Some("consumer") {
             config.debug("cgrp");
         }
@@ -158,12 +159,21 @@ impl GroupClient {
     ///
     /// Closing alone is not enough during a rebalance. librdkafka 2.16 then sends no `LeaveGroup` for a member without
     /// partitions, and that of any other member can time out behind its `JoinGroup`.
-    pub(crate) fn leave(&self, feed: &mut Feed, deadline: Instant) {
+    ///
+    /// A join that still waits at `abandon_join_at` is abandoned, because it can wait for minutes. If the process
+    /// exited meanwhile, the coordinator would assign it partitions, and the others would wait for another session.
+    pub(crate) fn leave(&self, feed: &mut Feed, abandon_join_at: Instant, deadline: Instant) {
         let nothing = TopicPartitionList::new();
+        let mut has_abandoned = false;
         while self.member_info().member_id.is_some() && Instant::now() < deadline {
-            // It is postponed during a rebalance, and repeated in case that fails with its coordinator.
-            // SAFETY: the client is alive.
-            unsafe { bindings::rd_kafka_unsubscribe(self.native()) };
+            // It is postponed during a rebalance, and repeated in case that fails with its coordinator. While the
+            // client reconnects, another call would clear the member id without a request.
+            if !has_abandoned {
+                // SAFETY: the client is alive.
+                unsafe { bindings::rd_kafka_unsubscribe(self.native()) };
+                has_abandoned = Instant::now() >= abandon_join_at
+                    && self.client.context().responses.heartbeats.abandon_join();
+            }
             // After an error, the deadline ends the wait.
             match feed.next(CHECK_LEFT_EVERY, 1) {
                 Some(EventKind::Assign(_)) if self.is_incremental() => {
@@ -175,6 +185,10 @@ impl GroupClient {
                 Some(_) | None => {}
             }
         }
+    }
+
+    pub(crate) fn contact(&self) -> Contact {
+        self.client.context().responses.heartbeats.contact()
     }
 
     /// They can still be read after the client has closed.
@@ -493,8 +507,8 @@ unsafe extern "C" fn failed(
     }
 }
 
-/// The log callback. Only debug lines say that librdkafka continues at the old position in a recreated topic, or that
-/// it will look forever for a coordinator that has KIP-848.
+/// The log callback. Only debug lines say that librdkafka continues at the old position in a recreated topic, that a
+/// heartbeat was refused, or that it will look forever for a coordinator that has KIP-848.
 unsafe extern "C" fn on_log(
     client: *const bindings::rd_kafka_t,
     level: c_int,
@@ -510,6 +524,9 @@ unsafe extern "C" fn on_log(
             let line = CStr::from_ptr(line).to_str().unwrap_or_default();
             if let Some(topic) = recreated_in(line) {
                 context.recreated.get_or_init(|| topic.to_owned());
+            }
+            if line.contains(HEARTBEAT_FAILED) {
+                context.responses.heartbeats.failed();
             }
             if line.ends_with(NO_CONSUMER_PROTOCOL) {
                 // librdkafka must not be called from here, so the poll is not woken. It times out soon.

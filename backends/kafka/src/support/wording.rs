@@ -30,6 +30,8 @@ pub(crate) const TIME_IN_STATE: &str = " (after ";
 
 /// The middle of the debug line about a recreated topic.
 pub(crate) const CHANGED_ID: &str = " changed id from ";
+/// Part of the debug line about a heartbeat that a broker has refused or not answered, under any protocol.
+pub(crate) const HEARTBEAT_FAILED: &str = "Heartbeat failed due to";
 /// The end of the debug line about a coordinator that lacks KIP-848. The tests in `groups` check it.
 pub(crate) const NO_CONSUMER_PROTOCOL: &str =
     "ConsumerGroupHeartbeatRequest not supported by broker";
@@ -71,6 +73,8 @@ mod tests {
             [THREAD_START, "%s", THREAD_END],
             ["", TIME_IN_STATE.strip_prefix(" (").unwrap(), "%dms in state %s"],
             ["Topic %s", CHANGED_ID, "%s to %s"],
+            ["", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
+            ["ConsumerGroup", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
             [SOURCE_FIELD, "\"%s\", ", STATE_FIELD],
             [STATE_FIELD, "\"%s\", ", STATE_AGE_FIELD],
         ];

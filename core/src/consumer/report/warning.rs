@@ -214,6 +214,17 @@ pub enum Warning {
         /// The likely cause.
         why: String,
     },
+    /// The member could not renew its lease or session, so it has cancelled its running turns before another member
+    /// can own their partitions. Their records run again, and no attempt is spent.
+    ///
+    /// Remedy: Restore the connection. If slow turns must outlast such outages, raise `lease` or `session.timeout.ms`.
+    #[non_exhaustive]
+    TurnsCancelled {
+        /// The keys and offsets of the oldest turns.
+        turns: String,
+        /// The cause, and the setting that decides the time.
+        why: String,
+    },
     /// A log that matched the subscription's pattern was deleted, or is no source any more. Its running turns were
     /// cancelled, and its unfinished records do not run. The other logs continue.
     ///
@@ -855,6 +866,7 @@ impl Warning {
             | Self::StartWaits { .. }
             | Self::ControlsUnread { .. }
             | Self::MemberWaits { .. }
+            | Self::TurnsCancelled { .. }
             | Self::NoWorkers
             | Self::ConsumerDropped { .. }
             | Self::StreamNotPolled { .. }

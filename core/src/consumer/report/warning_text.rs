@@ -212,6 +212,11 @@ impl fmt::Display for Warning {
                 write!(f, "cannot read the stored pauses and limits: {error}")
             }
             Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
+            Self::TurnsCancelled { turns, why } => write!(
+                f,
+                "cancelling the turns of {turns}, because another member may soon own their partitions; their \
+                 records will run again: {why}"
+            ),
             Self::LettersRefused { log, error } => write!(
                 f,
                 "cannot write to dead-letter log \"{log}\", so the keys of failed records \

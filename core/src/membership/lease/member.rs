@@ -139,7 +139,7 @@ impl Running<'_> {
         }
         effects.drain.into_iter().for_each(|partition| self.start_drain(partition));
         // Only now, or a turn could start in a partition that is lost.
-        if effects.live_until.is_some_and(|until| session.extend(until)) {
+        if effects.deadlines.is_some_and(|deadlines| session.extend(deadlines)) {
             inlet.event(Event::Live);
         }
         if let Some(partitions) = effects.assigned {

@@ -163,10 +163,6 @@ impl Outgoing {
 
     /// The entries to store now. Each must be followed by a call of [`written`](Self::written).
     pub(in crate::consumer::state) fn take_writes(&mut self, now: Instant) -> Vec<(Name, Entry)> {
-        // Others no longer count on a result whose lease has ended, and a shutdown must not wait for it.
-        let is_hopeless = |it: &Handover| it.turns.is_empty() && !it.has_lease(now);
-        self.handovers
-            .retain(|it| !is_hopeless(it) || it.renewed_at.is_none() && it.in_flight.is_some());
         let mut writes = Vec::new();
         for it in
             self.handovers.iter_mut().filter(|it| it.in_flight.is_none() && it.write_at <= now)
@@ -183,23 +179,27 @@ impl Outgoing {
 
     /// A write has ended. After the first that is stored, it returns the claim that must now commit its mark, and when
     /// its turns end at the latest.
+    ///
+    /// The last entry is sent even after the lease has ended, because a delayed renewal would hold its keys for another
+    /// lease. It is then not repeated, so that a shutdown does not wait for controls that are down.
     pub(in crate::consumer::state) fn written(
         &mut self,
         name: Name,
         is_stored: bool,
+        now: Instant,
     ) -> Option<(Claim, Instant)> {
         let index = self.handovers.iter().position(|it| it.name == name)?;
         let it = &mut self.handovers[index];
         let in_flight = it.in_flight.take()?;
+        if in_flight == InFlight::Last && (is_stored || !it.has_lease(now)) {
+            self.handovers.remove(index);
+            return None;
+        }
         if !is_stored {
             it.write_at = it.write_at.min(later(it.sent_at, RETRY_AFTER));
             return None;
         }
         it.renewed_at = Some(it.sent_at);
-        if in_flight == InFlight::Last {
-            self.handovers.remove(index);
-            return None;
-        }
         if it.stage != Stage::Storing {
             return None;
         }

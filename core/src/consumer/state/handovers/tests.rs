@@ -49,7 +49,7 @@ fn granted(turns: &[RunningTurn]) -> Outgoing {
 /// The entry that is due, if any.
 fn write(outgoing: &mut Outgoing, now: f64, is_stored: bool) -> Option<String> {
     let (name, entry) = outgoing.take_writes(at(now)).pop()?;
-    outgoing.written(name, is_stored);
+    outgoing.written(name, is_stored, at(now));
     Some(entry.to_string())
 }
 
@@ -74,7 +74,7 @@ fn the_drain_continues_until_the_entry_and_then_the_mark_are_stored() {
     assert!(!outgoing.marked(CLAIM) && outgoing.grantable(at(2.0)).is_empty());
 
     assert_eq!(outgoing.take_writes(at(3.0)).len(), 1);
-    assert_eq!(outgoing.written(name(), true), Some((CLAIM, at(100.0))));
+    assert_eq!(outgoing.written(name(), true, at(3.0)), Some((CLAIM, at(100.0))));
     assert_eq!(outgoing.grantable(at(3.0)), []);
 
     assert!(outgoing.marked(CLAIM));
@@ -132,7 +132,22 @@ fn turns_are_cancelled_before_the_lease_of_the_last_stored_renewal_ends() {
     assert_eq!(outgoing.take_cancelled(at(47.0)), [(CLAIM, vec![slow.id], true)]);
 
     outgoing.ended(slow.id, 0);
-    assert!(outgoing.take_writes(at(47.0)).is_empty() && outgoing.is_idle());
+    write(&mut outgoing, 47.0, false).unwrap();
+    assert!(outgoing.is_idle(), "a shutdown would wait for controls that are down");
+}
+
+#[test]
+fn a_renewal_that_is_stored_after_its_lease_is_followed_by_the_last_entry() {
+    let slow = turn("a", &[0]);
+    let mut outgoing = granted(std::slice::from_ref(&slow));
+    assert_eq!(outgoing.take_writes(at(7.0)).len(), 1);
+    assert_eq!(outgoing.take_cancelled(at(42.0)).len(), 1);
+    outgoing.ended(slow.id, 0);
+    assert!(outgoing.take_writes(at(42.0)).is_empty() && outgoing.has_handovers());
+
+    outgoing.written(name(), true, at(59.0));
+    assert_eq!(write(&mut outgoing, 59.0, true).unwrap(), "1 3 45000 0 old");
+    assert!(outgoing.is_idle());
 }
 
 #[test]

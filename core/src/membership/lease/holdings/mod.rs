@@ -16,6 +16,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use super::coordinator::{Leaseholder, Renewal};
+use super::deadlines::Deadlines;
 use crate::membership::assignor::{LogPartition, assign};
 use crate::runtime::later;
 use crate::sorted_map::SortedMap;
@@ -48,8 +49,8 @@ pub(super) struct Effects {
     pub(super) lost: Vec<LogPartition>,
     pub(super) warning: Option<String>,
     pub(super) drain: Vec<LogPartition>,
-    /// Turns may start until then.
-    pub(super) live_until: Option<Instant>,
+    /// Set if the lease was renewed.
+    pub(super) deadlines: Option<Deadlines>,
     /// Empty if the member gets no partitions.
     pub(super) assigned: Option<Vec<LogPartition>>,
     pub(super) renew_at: Instant,
@@ -99,8 +100,7 @@ impl Holdings {
             lost: Vec::new(),
             warning: None,
             drain: Vec::new(),
-            // The coordinator counts from a later moment. The last fifth is for running turns to end.
-            live_until: answer.is_ok().then(|| sent_at + self.member.lease / 5 * 4),
+            deadlines: answer.is_ok().then(|| Deadlines::after(sent_at, self.member.lease)),
             assigned: None,
             renew_at: sent_at + self.every,
         };

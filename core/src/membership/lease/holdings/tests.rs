@@ -36,7 +36,7 @@ fn a_lease_counts_from_when_its_renewal_was_sent() {
     let (mut member, sent_at) = (holdings(1), Instant::now());
     let answer = Table::default().renew(member.request(logs(1), false));
     let effects = member.answered(Ok(answer), sent_at, sent_at + LEASE / 2).expect("renewed");
-    assert_eq!(effects.live_until, Some(sent_at + Duration::from_secs(8)));
+    assert_eq!(effects.deadlines, Some(Deadlines::after(sent_at, LEASE)));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn an_outage_is_reported_once_and_extends_nothing() {
     let mut fail = |kind| member.answered(Err(Error::new(kind, "renew")), now, now);
     let [first, second] = [(); 2].map(|()| fail(ErrorKind::Unavailable).expect("it is retried"));
     assert!(first.warning.is_some() && second.warning.is_none());
-    assert_eq!((first.live_until, second.renew_at), (None, now + POLL_MAX));
+    assert_eq!((first.deadlines, second.renew_at), (None, now + POLL_MAX));
     assert_eq!(fail(ErrorKind::Denied).expect_err("it stops").kind(), ErrorKind::Denied);
 }
 

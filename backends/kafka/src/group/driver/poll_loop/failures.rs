@@ -26,6 +26,12 @@ const SEEK_HINT: &str = "use `procession seek` to move the subscription to a tim
 /// What to do if the brokers lack KIP-848.
 const OLD_BROKER_HINT: &str = "the group protocol `consumer` needs Kafka 4.0 or later; upgrade the brokers, or choose another protocol";
 
+/// What to do if a member of KIP-848 cannot join classic members. The broker cannot convert the assignments of
+/// librdkafka's `cooperative-sticky`, and answers that the group does not exist.
+const UPGRADE_HINT: &str = "the consumer group probably has members of the cooperative protocol, which the broker \
+     cannot convert to the group protocol `consumer`; stop all members, and then start them with the new protocol; a \
+     rolling deploy works only from the eager protocol (`Protocol::Eager`, or `partition.assignment.strategy=range`)";
+
 impl PollLoop {
     pub(super) fn on_error(
         &mut self,
@@ -93,6 +99,7 @@ impl PollLoop {
                     (Protocol::Consumer, Code::UnsupportedFeature | Code::UnsupportedVersion) => {
                         format!("{reason}; {OLD_BROKER_HINT}")
                     }
+                    (Protocol::Consumer, Code::GroupIdNotFound) => UPGRADE_HINT.to_owned(),
                     _ => hint(code, reason),
                 };
                 self.inlet.event(Event::Failed(error.with_hint(hint)));

@@ -16,7 +16,8 @@ impl PollLoop {
     /// Leaves, closes the client, and replies to the request.
     pub(super) fn close(mut self) {
         let Some(LeaveRequest { deadline, reply }) = self.leave.take() else { return };
-        self.await_join();
+        let join_until = Instant::now() + JOIN_TIMEOUT.min(self.lease.session() / 8);
+        self.await_join(join_until);
         let responses = self.client.responses();
         let leaves = responses.leaves();
         // A static member is expected back. Under KIP-848, a heartbeat leaves, and no rebalance blocks it.
@@ -26,7 +27,7 @@ impl PollLoop {
         if must_leave && !self.assignment.is_stuck() && self.client.fatal_error().is_none() {
             let actions = self.assignment.handed_over();
             self.perform(actions);
-            self.client.leave(&mut self.feed, deadline);
+            self.client.leave(&mut self.feed, join_until, deadline);
         }
         drop(self);
         // The caller may have gone.
@@ -34,8 +35,7 @@ impl PollLoop {
     }
 
     /// Waits for a pending join. The coordinator may count the member already, while the client has no id to leave with.
-    fn await_join(&mut self) {
-        let deadline = Instant::now() + JOIN_TIMEOUT.min(self.lease.session() / 8);
+    fn await_join(&mut self, deadline: Instant) {
         self.assignment.leave();
         while self.assignment.is_joining() {
             let left = time_left(deadline);

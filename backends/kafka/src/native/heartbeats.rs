@@ -1,0 +1,110 @@
+//! Tracks the requests that keep a member in its group, which librdkafka does not report.
+
+use std::net::{Shutdown, TcpStream};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use rdkafka::types::RDKafkaApiKey as Api;
+
+use crate::support::lock;
+
+const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
+/// The requests that renew a session.
+const RENEWALS: [i16; 3] = [Api::Heartbeat as i16, Api::SyncGroup as i16, CONSUMER_GROUP_HEARTBEAT];
+/// The requests of a classic rebalance. The coordinator holds them until the other members have sent theirs.
+const JOINS: [i16; 2] = [Api::JoinGroup as i16, Api::SyncGroup as i16];
+
+/// What a member knows of its session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Contact {
+    /// When the last accepted heartbeat was sent, on `clock::now`; zero if there was none.
+    pub(crate) renewed: Duration,
+    /// A `JoinGroup` or `SyncGroup` awaits its response. The member sends no heartbeat meanwhile.
+    pub(crate) is_joining: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Heartbeats(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    contact: Contact,
+    /// `contact.renewed` without the last heartbeat, whose response may still turn out to be an error.
+    renewed_before: Duration,
+    /// The connection on which the join waits.
+    join_socket: Option<TcpStream>,
+}
+
+impl Heartbeats {
+    pub(crate) fn contact(&self) -> Contact {
+        lock(&self.0).contact
+    }
+
+    /// Breaks the connection on which a join waits, and returns whether there was one. librdkafka then reconnects.
+    pub(super) fn abandon_join(&self) -> bool {
+        let socket = lock(&self.0).join_socket.take();
+        socket.is_some_and(|socket| socket.shutdown(Shutdown::Both).is_ok())
+    }
+
+    /// A request was written to the connection that `socket` duplicates.
+    pub(super) fn sent(&self, api_key: i16, socket: impl FnOnce() -> Option<TcpStream>) {
+        if JOINS.contains(&api_key) {
+            let mut state = lock(&self.0);
+            state.contact.is_joining = true;
+            state.join_socket = socket();
+        }
+    }
+
+    /// A request has ended. `sent_at` is `None` if it got no response.
+    pub(super) fn ended(&self, api_key: i16, sent_at: Option<Duration>) {
+        if JOINS.contains(&api_key) {
+            let mut state = lock(&self.0);
+            state.contact.is_joining = false;
+            state.join_socket = None;
+        }
+        if RENEWALS.contains(&api_key) {
+            let mut state = lock(&self.0);
+            state.renewed_before = state.contact.renewed;
+            state.contact.renewed = state.renewed_before.max(sent_at.unwrap_or_default());
+        }
+    }
+
+    /// The last heartbeat has failed, for example because it went to a broker that is no longer the coordinator.
+    pub(super) fn failed(&self) {
+        let mut state = lock(&self.0);
+        state.contact.renewed = state.renewed_before;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const S: fn(u64) -> Duration = Duration::from_secs;
+
+    #[test]
+    fn only_an_accepted_heartbeat_renews_the_session() {
+        for heartbeat in [Api::Heartbeat as i16, CONSUMER_GROUP_HEARTBEAT] {
+            let heartbeats = Heartbeats::default();
+            heartbeats.ended(heartbeat, Some(S(10)));
+            heartbeats.ended(Api::OffsetFetch as i16, Some(S(11)));
+            for sent_at in [None, Some(S(13)), Some(S(16)), None] {
+                heartbeats.ended(heartbeat, sent_at);
+                heartbeats.failed();
+                assert_eq!(heartbeats.contact().renewed, S(10));
+            }
+            heartbeats.ended(heartbeat, Some(S(22)));
+            assert_eq!(heartbeats.contact().renewed, S(22));
+        }
+    }
+
+    #[test]
+    fn a_member_is_joining_until_its_request_ends() {
+        let heartbeats = Heartbeats::default();
+        heartbeats.sent(Api::JoinGroup as i16, || None);
+        heartbeats.ended(Api::Heartbeat as i16, Some(S(1)));
+        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
+        heartbeats.ended(Api::JoinGroup as i16, None);
+        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: false });
+    }
+}
