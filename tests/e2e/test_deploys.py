@@ -1,12 +1,12 @@
 """Members join, leave and are killed while slow turns run, with `hand_over_after`."""
 
-import json
 import signal
 import time
 
 import pytest
 from harness.deploys import SLOW_KEYS, Group
 from harness.effects import permit_events
+from harness.histories import merge, ordercheck
 from harness.processes import wait_until
 
 KILLS = 50
@@ -84,9 +84,7 @@ def test_the_permit_events_keep_their_order_through_shutdowns_and_kills(run, rng
     outcome = group.finish(seconds=600)
 
     history = merge(group.members)
-    (run.folder / "history.jsonl").write_text("".join(json.dumps(line) + "\n" for line in history))
-    check = run.start([str(built / "ordercheck"), "check", "history.jsonl"])
-    check.wait()
+    check = ordercheck(run, built, history)
     killed, moved = sum(bool(it.killed_at) for it in group.members), turns_that_outlived_their_claim(history)
     print(f"stops={kills} kills={killed} turns_handed_over={moved} {outcome}\n{check.text()}")
     check.ended()
@@ -108,31 +106,6 @@ def check(group, kind, since):
     print(outcome)
     assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
     assert kind in UNBOUNDED or outcome.longest_quick_delay_s < DELAY_MAX_S
-
-
-def merge(members):
-    """One history of all members. A claim or a commit that raced with a newer claim proves nothing."""
-    lines = [json.loads(line) for it in members for line in it.history.read_text().split("\n")[:-1]]
-    lines += [{"t": it.killed_at * 1e9, "e": "crash", "m": it.id} for it in members if it.killed_at]
-    history, stored, claims = [], set(), {}
-    for line in sorted(lines, key=lambda it: it["t"]):
-        if line["e"] == "stored":
-            # Each member reports the records that it reads.
-            if (place := (line.get("p"), line["o"])) in stored:
-                continue
-            stored.add(place)
-        elif line["e"] in ("own", "commit"):
-            owners = claims.setdefault(line.get("p"), [])
-            newer = next((it for it in owners if it["ep"] > line["ep"]), None)
-            has_raced = newer and newer["t"] > line.get("asked", line["t"])
-            if line["e"] == "own":
-                if has_raced:
-                    continue
-                owners.append(line)
-            elif has_raced and line["res"] == "ok":
-                line["res"] = "unknown"
-        history.append(line)
-    return [line | {"t": ticket} for ticket, line in enumerate([*history, {"e": "finish"}], 1)]
 
 
 def turns_that_outlived_their_claim(history):

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 import subprocess
 import threading
 import time
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from .processes import Process, wait_until
+from .proxy import Proxy
 from .run import Run
 from .servers import unique
 from .web import Request, serving
@@ -25,6 +27,8 @@ PROPERTIES = {
 QUICK_KEYS, QUICK_PER_S = 40, 10
 # Enough for a slow turn in every partition, and few enough to leave places for the quick records.
 SLOW_KEYS = 20
+# The values of `--interface` in `slow_turns`, by the name of the handler.
+INTERFACES = {"rust": "run", "stream": "stream", "bulk": "bulk"}
 TOKEN = "0123456789abcdef0123456789abcdef"
 
 
@@ -32,40 +36,60 @@ TOKEN = "0123456789abcdef0123456789abcdef"
 class Turn:
     member: "Member"
     record: dict[str, Any]
+    attempt: int
     # On the machine's monotonic clock, in seconds.
     begun: float
     ended: float | None = None
+    # When the handler was cancelled, or the CLI closed the request's connection.
+    dropped: float | None = None
+
+    @property
+    def stopped(self) -> float | None:
+        return self.ended or self.dropped or self.member.killed_at
 
 
 class Member:
-    """`handler` is "http" for the CLI with a service of its own, or "rust" for the program `slow_turns`."""
+    """`handler` is "http" for the CLI with a service of its own, or a key of `INTERFACES` for `slow_turns`."""
 
-    def __init__(self, group: "Group", name: str, handler: str, hand_over_ms: int | None, cli: str) -> None:
+    def __init__(
+        self, group: "Group", name: str, handler: str, hand_over_ms: int | None, cli: str, proxy: Proxy | None
+    ) -> None:
         run = group.run
         self.name, self.id, self.admin = name, unique(f"{name}-"), run.free_address()
         self.history = run.folder / f"{self.id}.jsonl"
-        self._served: list[Turn] = []
         self.killed_at: float | None = None
-        options = [group.log, "--subscription", group.name, "--member-name", self.id]
+        self._turns: list[Turn] = []
+        # The bytes of output that `turns` has read, and the turns that were running by then, by their payloads.
+        self._read_bytes = 0
+        self._running: dict[str, Turn] = {}
+        log = proxy.redirect(group.log) if proxy else group.log
+        options = [log, "--subscription", group.name, "--member-name", self.id]
         options += [f"-X{it.format(name=name)}" for it in group.properties]
-        if handler == "rust":
-            command = [run.example("slow_turns"), *options, f"--history={self.history}"]
-            command += [f"--hand-over-after-ms={hand_over_ms}"]
-        else:
+        limit_s = group.turn_max_s
+        if handler == "http":
             port, config = run.free_port(), run.folder / f"{self.id}.toml"
             run.stack.enter_context(serving(port, self._work))
             setting = f'hand_over_after = "{hand_over_ms}ms"\n' if hand_over_ms else ""
-            config.write_text(setting + group.config)
-            command = [cli, "consume", *options, f"--config={config}", "--timeout=8m", "--drain-within=8m"]
+            config.write_text(setting + (proxy.redirect(group.config) if proxy else group.config))
+            command = [cli, "consume", *options, f"--config={config}"]
             command += [f"--http=http://127.0.0.1:{port}/", f"--admin={self.admin}"]
-        self.process: Process = run.start(command, PROCESSION_ADMIN_TOKEN=TOKEN)
-        self._prints_turns = handler == "rust"
+            command += [f"--timeout={limit_s}s", f"--drain-within={limit_s}s"] if limit_s else []
+        else:
+            command = [run.example("slow_turns"), *options, f"--history={self.history}"]
+            command += [f"--interface={INTERFACES[handler]}"]
+            command += [f"--hand-over-after-ms={hand_over_ms}"] if hand_over_ms else []
+            command += [f"--turn-max-s={limit_s}"] if limit_s else []
+        self.process: Process = run.start(command, PROCESSION_ADMIN_TOKEN=TOKEN, NO_COLOR="1")
+        self._prints_turns = handler != "http"
 
     def _work(self, request: Request) -> int:
-        turn = Turn(self, json.loads(request.body), time.monotonic())
-        self._served.append(turn)
-        time.sleep(turn.record["work_s"])
-        turn.ended = time.monotonic()
+        turn = Turn(self, json.loads(request.body), int(request.attempt or 0), time.monotonic())
+        is_slow = "slow_if" not in turn.record or Path(turn.record["slow_if"]).exists()
+        self._turns.append(turn)
+        if request.is_closed_within(turn.record["work_s"] if is_slow else 0):
+            turn.dropped = time.monotonic()
+        else:
+            turn.ended = time.monotonic()
         return 204
 
     def kill(self) -> None:
@@ -73,18 +97,30 @@ class Member:
             self.killed_at = time.monotonic()
 
     def turns(self) -> list[Turn]:
-        if not self._prints_turns:
-            return list(self._served)
-        turns: list[Turn] = []
-        latest = {}
-        for line in self.process.output.read_text().split("\n")[:-1]:
-            event, nanoseconds, payload = line.split(" ", 2)
+        """Also updates the turns that it has returned before."""
+        if self._prints_turns:
+            self._read_turns()
+        return list(self._turns)
+
+    def _read_turns(self) -> None:
+        with self.process.output.open("rb") as output:
+            output.seek(self._read_bytes)
+            lines = output.read().split(b"\n")[:-1]
+        for line in lines:
+            self._read_bytes += len(line) + 1
+            event, nanoseconds, attempt, payload = line.decode().split(" ", 3)
+            at = int(nanoseconds) / 1e9
             if event == "begin":
-                latest[payload] = Turn(self, json.loads(payload), int(nanoseconds) / 1e9)
-                turns.append(latest[payload])
+                self._running[payload] = Turn(self, json.loads(payload), int(attempt), at)
+                self._turns.append(self._running[payload])
+            elif event == "end":
+                self._running[payload].ended = at
             else:
-                latest[payload].ended = int(nanoseconds) / 1e9
-        return turns
+                self._running[payload].dropped = at
+
+    def cancellations(self) -> list[str]:
+        """Its warnings about turns that it has cancelled because it was cut off."""
+        return [line for line in self.process.errors().splitlines() if "cancelling" in line]
 
     def wait_for_work(self) -> "Member":
         wait_until(lambda: self.turns() or not self.process.is_running(), f"a turn on {self.id}", poll_s=0.2)
@@ -104,16 +140,18 @@ class Outcome:
 class Group:
     """`kind` is "postgres" or a key of `PROPERTIES`. `cli` creates the logs."""
 
-    def __init__(self, run: Run, kind: str, cli: Path | None = None) -> None:
-        self.run, self.is_kafka = run, kind != "postgres"
+    def __init__(self, run: Run, kind: str, cli: Path | None = None, partitions: int | None = None) -> None:
+        self.run, self.kind, self.is_kafka = run, kind, kind != "postgres"
         self.properties = list(PROPERTIES.get(kind, []))
-        self.partitions = 6 if self.is_kafka else 8
+        self.partitions = partitions or (6 if self.is_kafka else 8)
+        # The timeout and the drain limit of members that start later. With None, they have the production defaults.
+        self.turn_max_s: int | None = 480
         self.members: list[Member] = []
         self._sent: Counter[str] = Counter()
         self._lock, self._quiet = threading.Lock(), threading.Event()
         program = str(cli or run.binary)
         if self.is_kafka:
-            self.name = run.kafka.new_topic(self.partitions)
+            self.name = run.kafka.new_replicated_topic(self.partitions)
             self.log = run.kafka.log(self.name)
         else:
             self.name, self._database = "billing", run.postgres.new_database()
@@ -125,9 +163,34 @@ class Group:
         run.stack.enter_context(self._sender)
         run.stack.callback(self._sender.kill)
 
-    def start(self, name: str, handler: str, hand_over_ms: int | None = 2000, cli: Path | None = None) -> Member:
-        self.members.append(Member(self, name, handler, hand_over_ms, str(cli or self.run.binary)))
+    def start(
+        self,
+        name: str,
+        handler: str,
+        hand_over_ms: int | None = 2000,
+        cli: Path | None = None,
+        proxy: Proxy | None = None,
+    ) -> Member:
+        self.members.append(Member(self, name, handler, hand_over_ms, str(cli or self.run.binary), proxy))
         return self.members[-1]
+
+    def new_proxy(self) -> Proxy:
+        proxy = Proxy([int(port) for port in re.findall(r"127\.0\.0\.1:(\d+)", self.log)], self.is_kafka)
+        self.run.stack.callback(proxy.close)
+        return proxy
+
+    def set_session(self, session_ms: int, heartbeat_ms: int) -> None:
+        """For Kafka, before any member starts. Under the consumer protocol, these are settings of the group."""
+        settings = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": heartbeat_ms}
+        if self.kind == "consumer":
+            self.run.kafka.configure_group(self.name, {f"consumer.{name}": it for name, it in settings.items()})
+        else:
+            self.properties += [f"{name}={it}" for name, it in settings.items()]
+
+    def use_default_session(self) -> None:
+        """Gives the consumer protocol Kafka's defaults, which scripts/kafka shortens."""
+        if self.kind == "consumer":
+            self.set_session(45_000, 5_000)
 
     def send(self, key: str, work_s: float = 0, **fields: object) -> None:
         assert self._sender.stdin
@@ -149,9 +212,9 @@ class Group:
         self.run.stack.callback(thread.join)
         self.run.stack.callback(self._quiet.set)
 
-    def start_slow_turns(self, work_s: float) -> None:
+    def start_slow_turns(self, work_s: float, count: int = SLOW_KEYS) -> None:
         """Returns when all have begun. Each has a new key, and a record behind it that must wait."""
-        keys = {f"slow-{len(self._sent) + number}" for number in range(SLOW_KEYS)}
+        keys = {f"slow-{len(self._sent) + number}" for number in range(count)}
         for key in keys:
             self.send(key, work_s)
             self.send(key)
@@ -161,8 +224,8 @@ class Group:
         return sorted((turn for member in self.members for turn in member.turns()), key=lambda turn: turn.begun)
 
     def running(self) -> list[Turn]:
-        """The slow turns that have not ended."""
-        return [it for it in self.turns() if it.record["work_s"] and not it.ended and not it.member.killed_at]
+        """The slow turns that have not stopped."""
+        return [it for it in self.turns() if it.record["work_s"] and not it.stopped]
 
     def finish(self, since: float = 0, seconds: float = 120) -> Outcome:
         """Waits for all records and for the removal of all handovers, and stops the members.
@@ -207,7 +270,7 @@ def judge(turns: list[Turn], since: float) -> Outcome:
     for turn in turns:
         earlier, n = by_key[turn.record["key"]], turn.record["n"]
         repeats += any(it.record["n"] == n for it in earlier)
-        overlaps += any(turn.begun < (it.ended or it.member.killed_at or float("inf")) for it in earlier)
+        overlaps += any(turn.begun < (it.stopped or float("inf")) for it in earlier)
         overtakes += n > 0 and not any(it.record["n"] == n - 1 and it.ended for it in earlier)
         if turn.record["key"].startswith("quick") and turn.record["sent"] > since:
             delays.append(turn.begun - turn.record["sent"])

@@ -1,14 +1,21 @@
 """Kafka and PostgreSQL, as scripts/kafka and scripts/postgres start them."""
 
+import importlib
 import os
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
-from .processes import WAIT_S
+from .processes import WAIT_S, wait_until
 from .tools import PROGRAMS, ROOT, java
+
+# The linters run without this package.
+ADMIN = importlib.import_module("confluent_kafka.admin")
 
 
 class Server:
@@ -53,6 +60,12 @@ class Server:
         subprocess.run([ROOT / self.SCRIPT, *command, "--state", self.variable("STATE")], check=True)
 
 
+@dataclass(frozen=True)
+class GroupState:
+    members: int
+    is_stable: bool
+
+
 class Kafka(Server):
     SCRIPT, VARIABLE = "scripts/kafka", "PROCESSION_KAFKA"
 
@@ -68,6 +81,33 @@ class Kafka(Server):
         name = unique("open-")
         self.tool("create", str(partitions), name, *(name + suffix for suffix in suffixes))
         return name
+
+    def new_replicated_topic(self, partitions: int) -> str:
+        """It has a replica on each broker."""
+        name = unique("open-")
+        self._admin.create_topics([ADMIN.NewTopic(name, partitions)], operation_timeout=WAIT_S)[name].result()
+        wait_until(lambda: self.is_in_sync(name), f"the leaders of {name}")
+        return name
+
+    def is_in_sync(self, topic: str | None = None) -> bool:
+        """Whether all replicas of that topic are, or those of all topics."""
+        topics = self._admin.list_topics(topic, WAIT_S).topics.values()
+        partitions = [partition for it in topics for partition in it.partitions.values()]
+        return bool(partitions) and all(it.leader >= 0 and len(it.isrs) == len(it.replicas) for it in partitions)
+
+    def configure_group(self, group: str, settings: dict[str, int]) -> None:
+        operation = ADMIN.AlterConfigOpType.SET
+        entries = [ADMIN.ConfigEntry(name, str(it), incremental_operation=operation) for name, it in settings.items()]
+        resource = ADMIN.ConfigResource(ADMIN.ResourceType.GROUP, group, incremental_configs=entries)
+        self._admin.incremental_alter_configs([resource])[resource].result()
+
+    def describe_group(self, group: str) -> GroupState:
+        description = self._admin.describe_consumer_groups([group])[group].result()
+        return GroupState(len(description.members), description.state.name == "STABLE")
+
+    @cached_property
+    def _admin(self) -> Any:
+        return ADMIN.AdminClient({"bootstrap.servers": self.brokers, "log_level": 0})
 
     def tool(self, *arguments: str) -> list[str]:
         """Runs a command of KafkaTool.java, and returns its output."""
@@ -100,6 +140,22 @@ class Postgres(Server):
         name = name or unique("e2e_")
         self.psql(f"CREATE DATABASE {name} {options}")
         return self.database(name)
+
+    def restart_in(self, seconds: float) -> float:
+        """Shuts down, and starts again so that the outage lasts about that long. Returns how long it has lasted."""
+        state = Path(self.variable("STATE"))
+        home = (state / "home").resolve()
+
+        def pg_ctl(*arguments: str) -> None:
+            command = [str((state / "bin").resolve() / "pg_ctl"), "--pgdata=data", "--silent", "--wait", *arguments]
+            subprocess.run(command, cwd=home, user=home.stat().st_uid, stdin=subprocess.DEVNULL, check=True)
+
+        began = time.monotonic()
+        pg_ctl("stop", "--mode=fast")
+        time.sleep(max(0, began + seconds - time.monotonic()))
+        # Unlike `start`, this uses the options of the last start.
+        pg_ctl("restart", "--log=postgres.log")
+        return time.monotonic() - began
 
     def psql(self, *statements: str, url: str = "", options: Sequence[str] = ()) -> list[str]:
         commands = [f"--command={it}" for it in ("SET client_min_messages = error", *statements)]

@@ -1,7 +1,10 @@
 """An HTTP client, and a service that records what the CLI pushes."""
 
 import json
+import select
+import socket
 import ssl
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -18,6 +21,14 @@ class Request:
     log: str | None
     key: str | None
     body: bytes
+    attempt: str | None
+    connection: socket.socket
+
+    def is_closed_within(self, seconds: float) -> bool:
+        """Waits for the client to close the connection. It sends nothing else before the response."""
+        poll = select.poll()
+        poll.register(self.connection, select.POLLIN)
+        return bool(poll.poll(seconds * 1000))
 
 
 @dataclass
@@ -57,7 +68,8 @@ def serving(
 
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["content-length"]))
-            request = Request(self.headers["ce-log"], self.headers["ce-partitionkey"], body)
+            log, key, attempt = (self.headers[name] for name in ("ce-log", "ce-partitionkey", "ce-attempt"))
+            request = Request(log, key, body, attempt, self.connection)
             if (status := status_of(request)) == 204:
                 accepted.append(request)
             self.send_response_only(status)
@@ -67,8 +79,8 @@ def serving(
         request_queue_size = 256
 
         def handle_error(self, request: Any, client_address: Any) -> None:
-            # Failed handshakes are expected.
-            if not tls:
+            # Failed handshakes are expected, and so are requests that the client has cancelled.
+            if not tls and not isinstance(sys.exception(), ConnectionError):
                 super().handle_error(request, client_address)
 
     with Service(("127.0.0.1", port), Handler) as service:

@@ -1,0 +1,156 @@
+"""A loopback proxy that cuts one member off from its server, while the member keeps running."""
+
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Literal
+
+# Kafka's API keys.
+OFFSET_COMMIT, OFFSET_FETCH, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, DESCRIBE_GROUPS = 8, 9, 11, 12, 13, 14, 15
+CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE = 68, 69
+MEMBERSHIP = {JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CONSUMER_GROUP_HEARTBEAT}
+# A cut with one of these scopes affects each connection that has carried such a request.
+REQUESTS = {
+    "coordinator": MEMBERSHIP | {OFFSET_COMMIT, OFFSET_FETCH, DESCRIBE_GROUPS, CONSUMER_GROUP_DESCRIBE},
+    "membership": MEMBERSHIP,
+}
+
+Fault = Literal["hang", "close"]
+Scope = Literal["everything", "coordinator", "membership"]
+
+
+@dataclass(eq=False)
+class Connection:
+    client: socket.socket
+    server: socket.socket
+    # The API keys of all its requests, and of the unanswered ones by their correlation ids.
+    apis: set[int] = field(default_factory=set)
+    unanswered: dict[bytes, int] = field(default_factory=dict)
+
+    def shut_down(self) -> None:
+        for end in (self.client, self.server):
+            with suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+
+
+class Proxy:
+    """Stands in for the servers on these ports of 127.0.0.1. For Kafka, it replaces the addresses in the responses."""
+
+    def __init__(self, ports: list[int], is_kafka: bool) -> None:
+        self._is_kafka = is_kafka
+        self._listeners = {port: socket.create_server(("127.0.0.1", 0)) for port in ports}
+        self._own_ports = {port: int(listener.getsockname()[1]) for port, listener in self._listeners.items()}
+        # Guards the fields below, and the requests of each connection.
+        self._changed = threading.Condition()
+        self._connections: set[Connection] = set()
+        self._fault: Fault | None = None
+        self._scope: Scope = "everything"
+        for port in ports:
+            spawn(self._accept, port)
+
+    def redirect(self, url: str) -> str:
+        """Returns the URL with the proxy in place of the servers."""
+        for port, own in self._own_ports.items():
+            url = url.replace(f"127.0.0.1:{port}", f"127.0.0.1:{own}")
+        return url
+
+    def cut(self, fault: Fault, scope: Scope = "everything") -> None:
+        """Also affects new connections. One that hangs passes nothing on, not even that its peer has closed it."""
+        with self._changed:
+            self._fault, self._scope = fault, scope
+            for connection in self._connections:
+                if self._fault_of(connection) == "close":
+                    connection.shut_down()
+            self._changed.notify_all()
+
+    def restore(self) -> None:
+        """Delivers what was held, as TCP does after an outage of the network."""
+        with self._changed:
+            self._fault = None
+            self._changed.notify_all()
+
+    def is_joining(self) -> bool:
+        """Whether the member waits for the answer to a JoinGroup."""
+        with self._changed:
+            return any(JOIN_GROUP in connection.unanswered.values() for connection in self._connections)
+
+    def close(self) -> None:
+        self.cut("close")
+        for listener in self._listeners.values():
+            # Closing alone would not wake the thread in `accept`.
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+
+    def _accept(self, port: int) -> None:
+        with suppress(OSError):
+            while True:
+                client, _ = self._listeners[port].accept()
+                spawn(self._serve, Connection(client, socket.socket()), port)
+
+    def _serve(self, connection: Connection, port: int) -> None:
+        with self._changed:
+            self._connections.add(connection)
+        with connection.client, connection.server, suppress(OSError):
+            if self._may_pass(connection):
+                connection.server.connect(("127.0.0.1", port))
+                responses = spawn(self._forward, connection, connection.server, connection.client)
+                self._forward(connection, connection.client, connection.server)
+                responses.join()
+        with self._changed:
+            self._connections.remove(connection)
+
+    def _forward(self, connection: Connection, source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := self._read(connection, source):
+                if not self._may_pass(connection):
+                    break
+                target.sendall(data)
+        self._may_pass(connection)
+        connection.shut_down()
+
+    def _read(self, connection: Connection, source: socket.socket) -> bytes:
+        """Returns no bytes at the end of the stream."""
+        if not self._is_kafka:
+            return source.recv(65536)
+        size = read_exactly(source, 4)
+        if not (frame := read_exactly(source, int.from_bytes(size))):
+            return b""
+        with self._changed:
+            if source is connection.client:
+                api = int.from_bytes(frame[:2])
+                connection.apis.add(api)
+                connection.unanswered[frame[4:8]] = api
+            else:
+                connection.unanswered.pop(frame[:4], None)
+                for port, own in self._own_ports.items():
+                    frame = frame.replace(b"127.0.0.1" + port.to_bytes(4), b"127.0.0.1" + own.to_bytes(4))
+        return size + frame
+
+    def _may_pass(self, connection: Connection) -> bool:
+        """Waits while the connection hangs."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._fault_of(connection) != "hang")
+            return self._fault_of(connection) is None
+
+    def _fault_of(self, connection: Connection) -> Fault | None:
+        is_affected = self._scope == "everything" or connection.apis & REQUESTS[self._scope]
+        return self._fault if is_affected else None
+
+
+def read_exactly(source: socket.socket, count: int) -> bytes:
+    """Returns no bytes if the stream ends first."""
+    data = bytearray()
+    while len(data) < count:
+        if not (part := source.recv(count - len(data))):
+            return b""
+        data += part
+    return bytes(data)
+
+
+def spawn(work: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=arguments, daemon=True)
+    thread.start()
+    return thread
