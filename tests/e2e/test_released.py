@@ -53,6 +53,8 @@ class Release:
     # The folder of procession-sql, and the programs in tests/compat/generate that are built as its examples.
     sql_crate: str
     sql_programs: tuple[str, ...]
+    # Whether it has the setting `hand_over_after`.
+    hands_over: bool = False
 
 
 RELEASES = {
@@ -61,6 +63,9 @@ RELEASES = {
     "92ecc21": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
     "7b546798": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
     "7b192494": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
+    "83fa783e": Release(
+        ("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture"), hands_over=True
+    ),
 }
 
 
@@ -143,6 +148,26 @@ def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrad
     wait_until(lambda: any(it["handed_over"] for it in statuses()), "a handover in a status", poll_s=0.5)
     wait_until(may_downgrade, "the end of all handovers", poll_s=0.5)
     deploy(None, old / "procession")
+    outcome = group.finish()
+    print(outcome)
+    assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("kind", ["postgres", "cooperative", "consumer"])
+def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, release: str, old: Path, kind: str) -> None:
+    """Each version takes over partitions whose turns still run on the other."""
+    if not RELEASES[release].hands_over:
+        pytest.skip("the release does not have hand_over_after")
+    group = Group(run, kind, old / "procession")
+    group.send_quick_records()
+    member = group.start("old", "http", cli=old / "procession").wait_for_work()
+    for name, cli in (("new", None), ("old", old / "procession")):
+        group.start_slow_turns(30)
+        successor = group.start(name, "http", cli=cli).wait_for_work()
+        member.process.send_signal(signal.SIGTERM)
+        assert group.handovers(), "no turn was handed over"
+        member.process.ended()
+        member = successor
     outcome = group.finish()
     print(outcome)
     assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
