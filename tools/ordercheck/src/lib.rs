@@ -31,7 +31,7 @@
 //! | A2, A9 | Late record |
 //! | A4, A14 | Record and subscription; A4 also per send |
 //! | A5 | Record and subscription, at the first commit that covers it too early |
-//! | A6, A7 | Commit, effect or claim |
+//! | A6, A7 | Commit, effect or claim; A7 also per late turn, with [`Checker::strict_zombies`] |
 //! | A10 | Record, group and reason |
 //! | A11 | Crash or handoff with too many replays, and replay without either |
 //! | A12 | Extra effect |

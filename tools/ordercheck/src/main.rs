@@ -73,6 +73,9 @@ struct Check {
     /// Check A15: no record of a group succeeds after a dead-lettered one
     #[arg(long)]
     cascade: bool,
+    /// Excuse a zombie only if its member was paused while it held the claim
+    #[arg(long)]
+    strict_zombies: bool,
     /// The scope of a group's identity; `partition` disables A8 and A9
     #[arg(long, value_enum, default_value_t = Scope::Topic)]
     scope: Scope,
@@ -127,13 +130,13 @@ fn print(report: &Report) -> Result<bool, String> {
 }
 
 fn check(args: &Check) -> Result<Report, String> {
-    let mut checker = Checker::new(args.options());
+    let mut checker = Checker::new(args.options()).strict_zombies(args.strict_zombies);
     each_line(&args.file, |_, text| checker.line(text).map_err(|error| error.to_string()))?;
     Ok(checker.finish())
 }
 
 fn plot(args: &PlotArgs) -> Result<Report, String> {
-    let mut plot = Plot::new(args.check.options());
+    let mut plot = Plot::new(args.check.options()).strict_zombies(args.check.strict_zombies);
     each_line(&args.check.file, |_, text| plot.line(text).map_err(|error| error.to_string()))?;
     let (report, page) = plot.finish(&args.check.file.display().to_string());
     std::fs::write(&args.out, page)

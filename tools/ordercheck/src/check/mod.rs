@@ -4,6 +4,7 @@ mod claims;
 mod effects;
 mod end;
 mod log;
+mod pauses;
 mod peaks;
 mod progress;
 mod records;
@@ -41,6 +42,7 @@ pub struct Options {
 #[derive(Debug, Default)]
 pub struct Checker {
     options: Options,
+    strict_zombies: bool,
     line: u64,
     blank: Option<u64>,
     ticket: Option<i64>,
@@ -48,6 +50,7 @@ pub struct Checker {
     subs: Vec<Sub>,
     sub_ids: Map<String, usize>,
     members: Map<String, u32>,
+    pauses: pauses::Pauses,
     last_crash: Option<u64>,
     /// Replays by the line of the crash or handoff they are charged to.
     charges: HashMap<u64, u64>,
@@ -71,6 +74,18 @@ impl Checker {
     /// Creates a checker for a new history.
     pub fn new(options: Options) -> Self {
         Self { options, log: Log::new(options.partition_scope), ..Self::default() }
+    }
+
+    /// Whether a zombie is excused only if its member was frozen or blocked. False by default, which
+    /// excuses every zombie.
+    ///
+    /// The history must then show the member between `pause` and `resume` at some time while it held
+    /// the claim. A1, A3 and A13 apply to all other zombies, and A7 reports those that begin after a
+    /// turn of a later owner. Call this before the first line.
+    #[must_use]
+    pub const fn strict_zombies(mut self, strict: bool) -> Self {
+        self.strict_zombies = strict;
+        self
     }
 
     /// Reads the next line, without its newline.
@@ -145,7 +160,14 @@ impl Checker {
             }
             Event::Reset { sub, partition, offset } => self.reset(sub, partition, offset),
             Event::Crash { member } => self.crash(member),
-            Event::Pause { .. } | Event::Resume { .. } => {}
+            Event::Pause { member } => {
+                let member = self.member(member);
+                self.pauses.pause(member, self.line);
+            }
+            Event::Resume { member } => {
+                let member = self.member(member);
+                self.pauses.resume(member, self.line);
+            }
             Event::Finish => self.note_finish(),
         }
         Ok(())

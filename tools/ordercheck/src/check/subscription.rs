@@ -1,6 +1,7 @@
 //! What one subscription has done with the log.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::{Bound, Range};
 
 use super::log::{Lane, Log, Pos};
 use super::peaks::Peaks;
@@ -76,6 +77,10 @@ pub(super) struct SubPart {
     pub(super) ahead: BTreeMap<i64, (Lane, i64)>,
     /// The highest epoch that owned it, and the line.
     pub(super) top: Option<(i64, u64)>,
+    /// The line of each `own` that raised the epoch, by epoch.
+    pub(super) owned: BTreeMap<i64, u64>,
+    /// The line of each `begin` whose epoch is above those of all earlier ones, by epoch.
+    first_begins: BTreeMap<i64, u64>,
     pub(super) last_handoff: Option<u64>,
     /// Who gave an epoch up, with no turn running, before a newer one.
     pub(super) drained: HashSet<(u32, i64)>,
@@ -106,6 +111,8 @@ impl Default for SubPart {
             pending: BTreeMap::new(),
             ahead: BTreeMap::new(),
             top: None,
+            owned: BTreeMap::new(),
+            first_begins: BTreeMap::new(),
             last_handoff: None,
             drained: HashSet::new(),
             handed_over: BTreeMap::new(),
@@ -129,6 +136,25 @@ impl SubPart {
             return false;
         }
         !self.has_lease(member, epoch).unwrap_or_else(|| self.drained.contains(&(member, epoch)))
+    }
+
+    pub(super) fn note_begin(&mut self, epoch: i64, line: u64) {
+        if self.first_begins.last_key_value().is_none_or(|(highest, _)| *highest < epoch) {
+            self.first_begins.insert(epoch, line);
+        }
+    }
+
+    /// The lines from the `own` of a zombie's claim to the first `begin` under a higher epoch, or to the expiry of its
+    /// handover if that is later. A claim whose `own` is missing starts with the one before it.
+    ///
+    /// The newer `own` is not the end, because it may be a delayed request of a member that has lost its lease.
+    pub(super) fn tenure(&self, member: u32, epoch: i64) -> Range<u64> {
+        let start = self.owned.range(..=epoch).next_back().map_or(0, |(_, line)| *line);
+        let mut newer = self.first_begins.range((Bound::Excluded(epoch), Bound::Unbounded));
+        let replaced = newer.next().map_or(u64::MAX, |(_, line)| *line);
+        let is_handed_over = self.handed_over.contains_key(&(member, epoch));
+        let expired = self.expired.get(&epoch).filter(|_| is_handed_over);
+        start..expired.map_or(replaced, |expired| replaced.max(*expired))
     }
 
     /// `None` if the member has handed nothing over. An expiry before the handover was that of an earlier attempt.

@@ -27,6 +27,7 @@ impl Checker {
             return;
         }
         part.top = Some((owner.epoch, line));
+        part.owned.insert(owner.epoch, line);
         self.counts.zombies += self.subs[sub].take_zombies(partition);
     }
 
@@ -66,6 +67,7 @@ impl Checker {
         self.counts.retries += u64::from(attempt > 1);
         let claim = Claim { group, seq: None, line };
         self.claim(place.partition, place.offset, record.as_ref(), claim);
+        self.subs[sub].part(place.partition).note_begin(owner.epoch, line);
         let zombie = self.subs[sub].part(place.partition).is_zombie(member, owner.epoch);
         self.counts.zombies += u64::from(zombie);
         let turn = Open {
@@ -77,8 +79,12 @@ impl Checker {
             line,
             counted_zombie: zombie,
         };
-        self.judge_overlap(sub, lane, &turn, zombie);
-        if !zombie {
+        let is_excused = zombie && self.is_excused(sub, &turn);
+        self.judge_overlap(sub, lane, &turn, is_excused);
+        if zombie && !is_excused {
+            self.judge_late_begin(sub, group, &turn);
+        }
+        if !is_excused {
             self.judge_overtake(sub, lane, pos);
             self.judge_dead_letters(sub, lane, pos);
         }
@@ -89,13 +95,28 @@ impl Checker {
         self.subs[sub].open.entry(lane).or_default().push(turn);
     }
 
-    fn judge_overlap(&mut self, sub: usize, lane: Lane, turn: &Open, zombie: bool) {
-        let state = &self.subs[sub];
-        let Some(open) = state.open.get(&lane) else { return };
+    /// Whether the turn is a zombie that may overlap and overtake others.
+    fn is_excused(&self, sub: usize, turn: &Open) -> bool {
+        let Some(part) = self.subs[sub].parts.get(&turn.partition) else { return false };
+        let was_paused =
+            || self.pauses.any_within(turn.member, part.tenure(turn.member, turn.epoch));
+        part.is_zombie(turn.member, turn.epoch) && (!self.strict_zombies || was_paused())
+    }
+
+    fn judge_late_begin(&mut self, sub: usize, group: u32, turn: &Open) {
+        let ended = self.subs[sub].part(turn.partition).tenure(turn.member, turn.epoch).end;
+        if ended > turn.line {
+            return;
+        }
+        let why = format!("began under the superseded epoch {}, without a pause", turn.epoch);
+        let at = At::Sub(sub, turn.partition, Some(turn.offset));
+        self.report(7, Some(group), at, vec![ended, turn.line], why);
+    }
+
+    fn judge_overlap(&mut self, sub: usize, lane: Lane, turn: &Open, is_excused: bool) {
+        let Some(open) = self.subs[sub].open.get(&lane) else { return };
         let overlapped = open.iter().find(|other| {
-            let part = state.parts.get(&other.partition);
-            let other_zombie = part.is_some_and(|part| part.is_zombie(other.member, other.epoch));
-            turn.member == other.member || !(zombie || other_zombie)
+            turn.member == other.member || !(is_excused || self.is_excused(sub, other))
         });
         if let Some(other) = overlapped {
             let why = format!("began while the turn of offset {} was open", other.offset);
@@ -299,6 +320,7 @@ impl Checker {
         let member = self.member(member);
         self.counts.crashes += 1;
         self.last_crash = Some(self.line);
+        self.pauses.resume(member, self.line);
         for sub in &mut self.subs {
             for open in sub.open.values_mut() {
                 open.retain(|turn| turn.member != member);

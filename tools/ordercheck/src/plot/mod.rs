@@ -47,6 +47,13 @@ impl Plot {
         Self { checker: Checker::new(options), collector: Collector::default(), line: 0 }
     }
 
+    /// See [`Checker::strict_zombies`].
+    #[must_use]
+    pub fn strict_zombies(mut self, strict: bool) -> Self {
+        self.checker = self.checker.strict_zombies(strict);
+        self
+    }
+
     /// Reads the next line, without its newline.
     ///
     /// # Errors

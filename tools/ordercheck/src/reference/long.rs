@@ -119,7 +119,7 @@ impl World {
 
     fn step(&mut self) {
         let kind =
-            if self.rng.u8(..=self.chance) == 0 { self.rng.u8(..25) } else { self.rng.u8(..8) };
+            if self.rng.u8(..=self.chance) == 0 { self.rng.u8(..27) } else { self.rng.u8(..8) };
         let place = self.place();
         let (sub, partition, offset) = (place.sub.clone(), place.partition, place.offset);
         let owner = self.owner(partition as usize);
@@ -187,6 +187,8 @@ impl World {
                 let seq = [None, Some(known), Some(known + 1)][self.rng.usize(..3)];
                 Event::Stored { partition, offset, group: place.group, seq }
             }
+            23 => Event::Pause { member: owner.member },
+            24 => Event::Resume { member: owner.member },
             _ => {
                 let epoch = self.epochs[partition as usize] + i64::from(self.rng.u8(..5) > 0);
                 self.epochs[partition as usize] = epoch;

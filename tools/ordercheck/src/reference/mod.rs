@@ -37,8 +37,8 @@ fn a_send_told_after_its_record_was_packed_keeps_its_line() {
          stored o=20 g=a seq=0
          send g=a seq=0 res=ok"
     ));
-    let report = check(&lines, Options::default(), false);
-    assert_eq!(report, check(&lines, Options::default(), true));
+    let report = check(&lines, || Checker::new(Options::default()), false);
+    assert_eq!(report, check(&lines, || Checker::new(Options::default()), true));
     assert_eq!(report.anomalies[0].lines, [1, 21, 22, 23]);
 }
 
@@ -55,14 +55,17 @@ fn compare(seeds: Range<u64>, history: impl Fn(&mut Rng) -> Vec<String>) {
             cascade: rng.bool(),
             partition_scope: rng.u8(..4) == 0,
         };
-        let case = || format!("seed {seed}, {options:?}\n{}", lines.join("\n"));
-        let (report, reference) = (check(&lines, options, false), Reference::new(&lines, options));
+        let strict = rng.bool();
+        let checker = || Checker::new(options).strict_zombies(strict);
+        let case = || format!("seed {seed}, {options:?}, strict: {strict}\n{}", lines.join("\n"));
+        let report = check(&lines, checker, false);
+        let reference = Reference::new(&lines, options, strict);
         let (found, expected) = (found(&report), reference.judge());
         let (surplus, missing) = (&found - &expected, &expected - &found);
         assert!(found == expected, "surplus {surplus:?}, missing {missing:?}: {}", case());
         assert_eq!(report.counts, reference.counts(), "{}", case());
         // The reference has no messages and only the last line of an anomaly.
-        assert_eq!(report, check(&lines, options, true), "{}", case());
+        assert_eq!(report, check(&lines, checker, true), "{}", case());
         expected.iter().for_each(|anomaly| totals[anomaly.0] += 1);
     }
     println!("seeds {seeds:?}, anomalies by rule: {totals:?}");
@@ -72,9 +75,9 @@ fn compare(seeds: Range<u64>, history: impl Fn(&mut Rng) -> Vec<String>) {
 }
 
 /// The checker's report, in an order that does not depend on hash maps.
-fn check(lines: &[String], options: Options, keep_all: bool) -> Report {
+fn check(lines: &[String], checker: impl Fn() -> Checker, keep_all: bool) -> Report {
     KEEP_ALL.set(keep_all);
-    let mut checker = Checker::new(options);
+    let mut checker = checker();
     lines.iter().for_each(|line| checker.line(line).unwrap());
     let mut report = checker.finish();
     KEEP_ALL.set(false);

@@ -21,6 +21,7 @@ pub(super) struct Reference {
     /// The first `stored` line of each offset, ascending.
     firsts: Vec<usize>,
     options: Options,
+    strict_zombies: bool,
 }
 
 /// A stored record: line, partition, offset, group, seq.
@@ -38,11 +39,12 @@ fn covers((next, done): (i64, &[(i64, i64)]), offset: i64) -> bool {
 }
 
 impl Reference {
-    pub(super) fn new(lines: &[String], options: Options) -> Self {
+    pub(super) fn new(lines: &[String], options: Options, strict_zombies: bool) -> Self {
         let parsed = lines.iter().map(|line| parse_all(0, line).unwrap());
         let (events, isolated, handovers) =
             parsed.map(|(_, event, extra)| (event, extra.isolated, extra.handover)).collect();
-        let mut reference = Self { events, isolated, handovers, firsts: Vec::new(), options };
+        let mut reference =
+            Self { events, isolated, handovers, firsts: Vec::new(), options, strict_zombies };
         let (mut stored, mut seen) = (reference.stored_lines(), BTreeSet::new());
         stored.retain(|r| seen.insert((r.1, r.2)));
         reference.firsts = stored.iter().map(|r| r.0).collect();
@@ -221,6 +223,41 @@ impl Reference {
         })
     }
 
+    /// The line before `at` from which a zombie's claim is no longer its member's to use, if there is one.
+    fn replaced(&self, place: &Place, by: &Owner, at: usize) -> Option<usize> {
+        let begun = self.upto(at).position(|(_, event)| {
+            matches!(event, Event::Begin { place: other, owner, .. }
+                if other.sub == place.sub && other.partition == place.partition && owner.epoch > by.epoch)
+        })?;
+        let running =
+            self.dropped(place, by, Some(Handover::Running), self.superseded(place, by, at)?);
+        Some(begun).max(running.and_then(|_| self.dropped(place, by, Some(Handover::Expired), at)))
+    }
+
+    /// Whether the member is paused just after a line.
+    fn paused(&self, name: &str, line: usize) -> bool {
+        let last = self.upto(line + 1).rev().find_map(|(_, event)| match event {
+            Event::Pause { member } if member == name => Some(true),
+            Event::Resume { member } | Event::Crash { member } if member == name => Some(false),
+            _ => None,
+        });
+        last == Some(true)
+    }
+
+    /// Whether the turn is a zombie that may overlap and overtake others.
+    fn excused(&self, place: &Place, by: &Owner, at: usize) -> bool {
+        let was_paused = || {
+            let owned = self.upto(at).rfind(|(line, event)| {
+                matches!(event, Event::Own { sub, partition, owner }
+                    if *sub == place.sub && *partition == place.partition && owner.epoch <= by.epoch
+                        && self.top(sub, *partition, *line) < Some(owner.epoch))
+            });
+            let (from, to) = (owned.map_or(0, |(line, _)| line), self.replaced(place, by, at));
+            (from..to.unwrap_or(at)).any(|line| self.paused(&by.member, line))
+        };
+        self.zombie(place, by, at) && (!self.strict_zombies || was_paused())
+    }
+
     /// Whether a turn of the group runs under the lease of a handover.
     fn runs_on(&self, place: &Place, by: &Owner, at: usize) -> bool {
         let is_open = self.open(at).iter().any(|(other, _, owner)| {
@@ -348,15 +385,22 @@ impl Reference {
         add: &mut impl FnMut(usize, i64, i64),
     ) {
         let (sub, partition, offset) = (place.sub.as_str(), place.partition, place.offset);
-        let zombie = self.zombie(place, owner, line);
+        let is_excused = self.excused(place, owner, line);
+        if !is_excused
+            && self.zombie(place, owner, line)
+            && self.replaced(place, owner, line).is_some()
+        {
+            add(7, partition, offset);
+        }
         if self.open(line).iter().any(|(other, _, by)| {
-            let excused = by.member != owner.member && (zombie || self.zombie(other, by, line));
+            let excused =
+                by.member != owner.member && (is_excused || self.excused(other, by, line));
             self.same_group(place, other) && !excused
         }) {
             add(1, partition, offset);
         }
         let pos = self.pos(partition, offset, &place.group, line);
-        if !zombie {
+        if !is_excused {
             let overtakes = self.stored(line).any(|(_, p, o, group, _)| {
                 *group == place.group
                     && (!self.options.partition_scope || p == partition)

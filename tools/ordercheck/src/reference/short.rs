@@ -46,6 +46,10 @@ impl Generator {
                 events.push("drop p=0 m=x ep=1 how=drained handover=running".to_owned());
                 events.push("own p=0 m=y ep=2".to_owned());
             }
+            if step >= setup && self.roll(8) == 0 {
+                let what = self.pick(&["pause", "pause", "resume"]);
+                events.push(format!("{what} m={}", self.pick(&["x", "x", "y"])));
+            }
             events.push(match kind {
                 0 | 1 if stored[p] < 3 => {
                     let g = groups[p][stored[p] as usize];

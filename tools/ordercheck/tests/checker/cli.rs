@@ -45,6 +45,23 @@ fn an_anomaly_exits_1() {
 }
 
 #[test]
+fn strict_zombies_applies_to_check_and_plot() {
+    let history = br#"{"t":1,"e":"stored","o":0,"g":"a"}
+{"t":2,"e":"begin","o":0,"g":"a","m":"x","ep":1}
+{"t":3,"e":"own","m":"y","ep":2}
+{"t":4,"e":"begin","o":0,"g":"a","m":"y","ep":2}"#;
+    assert_eq!(check(&[], history).0, Some(0));
+    let (code, out, _) = check(&["--strict-zombies"], history);
+    assert_eq!(code, Some(1));
+    assert!(out.starts_with("A1 overlap group=a partition=0 offset=0 lines=2,4"), "{out}");
+
+    let folder = tempfile::tempdir().unwrap();
+    let page = folder.path().join("history.html");
+    let plot = run(&["plot", "--strict-zombies", "--out", page.to_str().unwrap(), "-"], history);
+    assert_eq!(plot.status.code(), Some(1));
+}
+
+#[test]
 fn a_malformed_history_exits_2_before_any_verdict() {
     let history = b"{\"t\":1,\"e\":\"begin\",\"o\":1,\"g\":\"a\",\"m\":\"x\",\"ep\":1}\n{\"t\":2,\"e\":\"\xff\"}\n";
     let (code, out, err) = check(&[], history);

@@ -12,5 +12,6 @@ mod observed;
 mod plot;
 mod recorder;
 mod stories;
+mod strict;
 #[path = "../support/mod.rs"]
 mod support;
