@@ -9,10 +9,11 @@ use procession_core::{
     Coordinator, Error, ErrorKind, LeaseMembership, Leaseholder, LogUuid, Partition, Renewal,
 };
 
+use crate::cuts::Server;
 use crate::scheduler::{Life, SimRuntime};
 use crate::world::World;
 
-const LEASE: Duration = Duration::from_secs(1);
+pub(crate) const LEASE: Duration = Duration::from_secs(1);
 
 /// The leases of one subscription. Clones share them.
 #[derive(Clone)]
@@ -88,7 +89,8 @@ struct Connection {
 }
 
 impl Connection {
-    fn table(&self) -> Result<MutexGuard<'_, Table>, Error> {
+    async fn table(&self) -> Result<MutexGuard<'_, Table>, Error> {
+        self.leases.world.cuts.reach(self.life, Server::Coordinator).await?;
         let table = self.leases.table();
         if table.muted.contains(&self.life) {
             let error = Error::new(ErrorKind::Unavailable, "reach the coordinator");
@@ -106,7 +108,7 @@ impl Coordinator for Connection {
         member: &Leaseholder,
         wanted: &[(LogUuid, Partition)],
     ) -> Result<Renewal, Error> {
-        let (world, mut table) = (&self.leases.world, self.table()?);
+        let (world, mut table) = (&self.leases.world, self.table().await?);
         let (now, mut renewed) = (world.clock.elapsed(), member.clone());
         let held = table.members.remove(&self.life).map(|it| it.0.partitions).unwrap_or_default();
         for (expired, _) in table.members.values().filter(|(_, ends_at)| *ends_at <= now) {
@@ -120,6 +122,7 @@ impl Coordinator for Connection {
         renewed.partitions.retain(|it| held.contains(it));
         renewed.partitions.extend(wanted.iter().filter(is_free));
         table.members.insert(self.life, (renewed, now + member.lease));
+        world.cuts.note_renewal(self.life, now + member.lease);
 
         // The assignment depends on the order of the ids, which members draw at random. To keep runs repeatable, each
         // sees ids in the order of the lives, shifted so that it finds its own.
@@ -132,11 +135,11 @@ impl Coordinator for Connection {
     }
 
     async fn leave(&self, _subscription: &str, _member: u64) -> Result<(), Error> {
-        self.table()?.members.remove(&self.life);
+        self.table().await?.members.remove(&self.life);
         Ok(())
     }
 
     async fn members(&self, _subscription: &str) -> Result<Vec<Leaseholder>, Error> {
-        Ok(self.table()?.list(self.leases.world.clock.elapsed()))
+        Ok(self.table().await?.list(self.leases.world.clock.elapsed()))
     }
 }

@@ -72,6 +72,10 @@ coverage! {
     stalls,
     /// Stalls that outlasted the session.
     expiries,
+    /// Times that a member was cut off from its coordinator.
+    cuts,
+    /// Turns that a member cancelled while it was cut off, shortly before its lease ended.
+    cancelled_by_cuts,
     /// Turns that panicked.
     panics,
     /// Turns that blocked their thread.

@@ -63,7 +63,7 @@ fn check(
     let max_replay = Some(u64::from(plan.records) * 2);
     let cascade = plan.policy == crate::plan::PolicyPlan::Cascade;
     let options = Options { dedup: true, max_replay, cascade, ..Options::default() };
-    let mut checker = Checker::new(options);
+    let mut checker = Checker::new(options).strict_zombies(true);
     for line in history.lines() {
         checker.line(line)?;
     }

@@ -3,9 +3,9 @@
 //!
 //! A seed determines a run, down to the bytes of its history. A run has several members and
 //! producers, and injects process kills, power cuts, disk errors, full disks, torn writes, clock
-//! jumps and stalls that outlast a session. Then the faults stop, and every record must finish.
-//! `procession-ordercheck` checks the history, and the run also checks that no acknowledged record
-//! is lost.
+//! jumps, and stalls and network cuts that outlast a session. Then the faults stop, and every record
+//! must finish. `procession-ordercheck` checks the history, and excuses an overlap only if a member
+//! was frozen or blocked. The run also checks that no acknowledged record is lost.
 //!
 //! Use [`Simulation`] to test your own handler. [`run()`] and the binary test the library itself:
 //!
@@ -26,6 +26,7 @@ mod bug;
 mod clock;
 mod coordinator;
 mod coverage;
+mod cuts;
 mod judge;
 mod ledger;
 mod machine;

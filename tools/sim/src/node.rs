@@ -165,7 +165,7 @@ impl Node {
         let handle = consumer.handle();
         let subscription = subscription(subscribed);
         let context =
-            HandlerContext { world: Arc::clone(world), member: member.clone(), subscription };
+            HandlerContext { world: Arc::clone(world), member: member.clone(), life, subscription };
         let work = Arc::clone(work);
         let handler = move |turn| {
             context.begin(&turn);
@@ -182,6 +182,7 @@ impl Node {
             world_of_task.member_ended(life, result);
         });
         world.scheduler.spawn(life, run);
+        world.member_started(life, member.clone());
         Ok(Running { member, handle, life })
     }
 
@@ -206,7 +207,7 @@ impl Node {
         let mut builder = self
             .subscribe(world, subscription(subscribed))
             .on_warning(move |warning| warned.warned(warning))
-            .store(FaultyStore { inner: self.log.store(), world: Arc::clone(world) })
+            .store(FaultyStore { inner: self.log.store(), world: Arc::clone(world), life })
             .runtime(runtime.clone())
             .seed(world.plan.seed.wrapping_add(u64::from(life.0)))
             .concurrency(plan.concurrency)

@@ -157,6 +157,18 @@ pub enum What {
     PausePartition(u32),
     /// The same for one of the largest groups, in every member.
     PauseGroup(u32),
+    /// A member that owns a partition keeps running, but cannot reach its coordinator. Some of the turns that it
+    /// starts from now on outlast its lease.
+    CutOff {
+        /// The milliseconds until the cut. Meanwhile the long turns start, and may leave the member otherwise idle.
+        after_ms: u32,
+        /// The length of the cut, in milliseconds.
+        for_ms: u32,
+        /// Whether requests hang, and arrive when the cut ends. Otherwise they fail at once.
+        hangs: bool,
+        /// Whether the member cannot reach its offset store either.
+        store: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,8 +216,8 @@ pub(crate) struct HandlerPlan {
 }
 
 impl Plan {
-    /// The plan of a seed. Three in eight have lagging groups and a small budget, and about one in six has
-    /// outages and a circuit breaker.
+    /// The plan of a seed. Three in eight have lagging groups and a small budget, about one in six has
+    /// outages and a circuit breaker, and one in seven has members that are cut off.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let mut plan = Self::basic(seed);
@@ -216,6 +228,9 @@ impl Plan {
         }
         if seed % 16 == 9 || lags && r.u8(..4) == 0 {
             plan.add_outages(r);
+        }
+        if seed % 7 == 6 {
+            plan.add_cuts(r);
         }
         plan.faults.sort_by_key(|fault| fault.after);
         plan
@@ -279,6 +294,20 @@ impl Plan {
         self.add_faults(r, |r| {
             let ms = r.u32(1..2000);
             pick(r, &[What::PauseMember(ms), What::PausePartition(ms), What::PauseGroup(ms)])
+        });
+    }
+
+    fn add_cuts(&mut self, r: &mut fastrand::Rng) {
+        self.coordinated = true;
+        self.members = self.members.max(2);
+        // A blocked thread would excuse the overlaps, and a timeout would end the turns before the lease does.
+        self.handler.blocks = 0;
+        self.consumer.turn_timeout_ms = None;
+        self.add_faults(r, |r| What::CutOff {
+            after_ms: if r.bool() { 0 } else { r.u32(1..1500) },
+            for_ms: r.u32(500..4000),
+            hangs: r.bool(),
+            store: r.bool(),
         });
     }
 

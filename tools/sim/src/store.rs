@@ -8,12 +8,16 @@ use procession_core::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Progress,
 };
 
+use crate::cuts::Server;
+use crate::scheduler::Life;
 use crate::world::World;
 
 /// The log's own store, behind a line that drops questions and answers.
 pub(crate) struct FaultyStore<S> {
     pub(crate) inner: S,
     pub(crate) world: Arc<World>,
+    /// The member that uses it.
+    pub(crate) life: Life,
 }
 
 impl<S: Sync> FaultyStore<S> {
@@ -54,6 +58,7 @@ impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
         floor: Epoch,
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error> {
+        self.world.cuts.reach(self.life, Server::Store).await?;
         match self.trouble() {
             Some(0) => return Err(unavailable("claim a partition")),
             Some(1) => {
@@ -84,6 +89,7 @@ impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        self.world.cuts.reach(self.life, Server::Store).await?;
         let trouble = self.trouble();
         match trouble {
             Some(0) => return Err(unavailable("commit")),

@@ -8,7 +8,7 @@ use procession_core::{BoxFuture, Failure, Partition, Stored, Turn};
 use procession_ordercheck::{Applied, Member};
 
 use crate::plan::{HandlerPlan, Lag};
-use crate::scheduler::give_way;
+use crate::scheduler::{Life, give_way};
 use crate::stuck::Stuck;
 use crate::world::World;
 
@@ -38,6 +38,7 @@ pub(crate) trait Work: Send + Sync {
 pub struct HandlerContext {
     pub(crate) world: Arc<World>,
     pub(crate) member: Member,
+    pub(crate) life: Life,
     pub(crate) subscription: Arc<str>,
 }
 
@@ -101,6 +102,8 @@ pub(crate) struct Mixed;
 enum Behaviour {
     Quick,
     Slow(u64),
+    /// Waits so long that its member, which is or will be cut off, loses its lease meanwhile.
+    OutlastsLease(Duration),
     Blocks(u64),
     Fails,
     Unavailable,
@@ -109,6 +112,14 @@ enum Behaviour {
 }
 
 impl Behaviour {
+    /// One in three turns of a member outlasts the lease that a cut is about to end.
+    fn of_cut_off(life: Life, world: &World) -> Option<Self> {
+        let lease_left = world.cuts.lease_left(life)?;
+        let mut random = world.random();
+        let beyond = Duration::from_millis(random.u64(200..2000));
+        (random.u8(..3) == 0).then_some(Self::OutlastsLease(lease_left + beyond))
+    }
+
     /// The behaviour of a lagging group, unless it behaves like the others in this turn.
     fn of_lagging(turn: &Turn, world: &World) -> Option<Self> {
         let name = std::str::from_utf8(turn.group()?.as_ref()).ok()?;
@@ -161,6 +172,21 @@ impl Work for Mixed {
     }
 }
 
+/// Counts a turn that is dropped because its member is cut off.
+struct CancelCounter<'a> {
+    context: &'a HandlerContext,
+    is_finished: bool,
+}
+
+impl Drop for CancelCounter<'_> {
+    fn drop(&mut self) {
+        let HandlerContext { world, life, .. } = self.context;
+        if !self.is_finished && world.cuts.is_expiring(*life) {
+            world.counters.count(|c| c.cancelled_by_cuts += 1);
+        }
+    }
+}
+
 async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(), Failure> {
     let world = &context.world;
     let is_stuck = |from_ms| context.elapsed() >= Duration::from_millis(from_ms);
@@ -169,6 +195,8 @@ async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(
     }
     let behaviour = if world.is_calm() {
         Behaviour::Quick
+    } else if let Some(behaviour) = Behaviour::of_cut_off(context.life, world) {
+        behaviour
     } else if world.has_outage() {
         // The breaker must detect an outage from plain transient failures too.
         if world.plan.seed & 16 == 0 { Behaviour::Unavailable } else { Behaviour::Fails }
@@ -184,9 +212,14 @@ async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(
             }
         }
         Behaviour::Slow(ms) => context.sleep(Duration::from_millis(ms)).await,
+        Behaviour::OutlastsLease(length) => {
+            let mut counter = CancelCounter { context, is_finished: false };
+            context.sleep(length).await;
+            counter.is_finished = true;
+        }
         Behaviour::Blocks(ms) => {
             world.counters.count(|c| c.blocks += 1);
-            world.clock.pass(Duration::from_millis(ms));
+            world.freeze(Duration::from_millis(ms));
         }
         Behaviour::Fails => {
             context.step().await;

@@ -1,15 +1,17 @@
 //! What everything in a run shares.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use procession_core::{Error, Summary, Warning};
 use procession_file::disk::MemoryDisk;
-use procession_ordercheck::Recorder;
+use procession_ordercheck::{Member, Recorder};
 
 use crate::clock::Clock;
 use crate::coverage::Counters;
+use crate::cuts::Cuts;
 use crate::ledger::Ledger;
 use crate::plan::Plan;
 use crate::producer::Outbox;
@@ -28,6 +30,7 @@ pub(crate) struct World {
     pub(crate) recorder: Recorder,
     pub(crate) ledger: Ledger,
     pub(crate) counters: Counters,
+    pub(crate) cuts: Cuts,
     pub(crate) sink: Sink,
     pub(crate) stuck: Stuck,
     pub(crate) outbox: Outbox,
@@ -47,6 +50,8 @@ pub(crate) struct World {
     pub(crate) senders: AtomicU32,
     random: Mutex<fastrand::Rng>,
     work: Arc<dyn Work>,
+    /// The members that have tasks.
+    members: Mutex<BTreeMap<Life, Member>>,
     ended: Mutex<Vec<Ended>>,
 }
 
@@ -60,8 +65,10 @@ impl World {
     pub(crate) fn new(plan: Plan, work: Arc<dyn Work>) -> Arc<Self> {
         let seed = plan.seed;
         let recorder = Recorder::in_memory();
+        let clock = Clock::new();
         Arc::new(Self {
-            clock: Clock::new(),
+            cuts: Cuts::new(clock.clone()),
+            clock,
             scheduler: Scheduler::new(seed ^ 1, plan.choice),
             disk: MemoryDisk::new(),
             sink: Sink::default(),
@@ -79,6 +86,7 @@ impl World {
             senders: AtomicU32::new(0),
             random: Mutex::new(fastrand::Rng::with_seed(seed ^ 2)),
             work,
+            members: Mutex::default(),
             ended: Mutex::default(),
             plan,
         })
@@ -165,6 +173,32 @@ impl World {
 
     pub(crate) fn random(&self) -> MutexGuard<'_, fastrand::Rng> {
         self.random.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets time pass while no task runs. All members share the thread and the clock, so the history shows each as
+    /// paused.
+    pub(crate) fn freeze(&self, length: Duration) {
+        let members = self.lock_members();
+        // A stalled member is paused already, and stays so.
+        let running = || members.iter().filter(|(life, _)| !self.scheduler.is_paused(**life));
+        running().for_each(|(_, member)| member.pause());
+        self.clock.pass(length);
+        running().for_each(|(_, member)| member.resume());
+    }
+
+    pub(crate) fn member_started(&self, life: Life, member: Member) {
+        self.lock_members().insert(life, member);
+    }
+
+    /// Drops the tasks of a member.
+    pub(crate) fn kill_member(&self, life: Life) {
+        self.lock_members().remove(&life);
+        self.cuts.forget(life);
+        self.scheduler.kill(life);
+    }
+
+    fn lock_members(&self) -> MutexGuard<'_, BTreeMap<Life, Member>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn member_ended(&self, life: Life, result: Result<Summary, Error>) {

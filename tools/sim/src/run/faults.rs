@@ -7,6 +7,7 @@ use procession_file::disk::{Fault as DiskFault, FaultOp};
 
 use super::lives::State;
 use super::{Broken, Later, Run};
+use crate::cuts::Cut;
 use crate::node::Running;
 use crate::plan::What;
 use crate::scheduler::Life;
@@ -129,6 +130,10 @@ impl Run {
                     self.later.push((now + ms(for_ms), Later::Unmute(running.life)));
                 }
             }
+            What::CutOff { after_ms, for_ms, hangs, store } => {
+                let start = now + ms(after_ms);
+                self.cut_off(Cut { during: start..start + ms(for_ms), hangs, store });
+            }
             What::Shuffle => {
                 self.shuffle();
                 let back = Duration::from_millis(self.random.u64(1..300));
@@ -136,7 +141,7 @@ impl Run {
             }
             What::ClockJump(by_ms) => {
                 self.world.counters.count(|c| c.clock_jumps += 1);
-                self.world.clock.pass(ms(by_ms));
+                self.world.freeze(ms(by_ms));
             }
             What::WallJump(by_ms) => {
                 self.world.counters.count(|c| c.clock_jumps += 1);
@@ -201,6 +206,16 @@ impl Run {
         self.world.scheduler.pause(running.life, true);
         let until = self.world.clock.elapsed() + length;
         self.later.push((until, Later::Resume(running.life)));
+    }
+
+    /// Cuts off a member that owns a partition.
+    fn cut_off(&mut self, cut: Cut) {
+        let owners = self.running().filter(|running| !running.handle.partitions().is_empty());
+        let owners: Vec<Life> = owners.map(|running| running.life).collect();
+        if let Some(life) = self.random.choice(owners) {
+            self.world.counters.count(|c| c.cuts += 1);
+            self.world.cuts.add(life, cut);
+        }
     }
 
     fn fail_disk(&mut self, op: FaultOp) {

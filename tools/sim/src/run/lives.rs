@@ -131,7 +131,7 @@ impl Run {
         } else {
             State::Down(self.world.clock.elapsed() + back)
         };
-        self.world.scheduler.kill(life);
+        self.world.kill_member(life);
         if let Ok(summary) = &result {
             self.world.counters.count(|c| {
                 c.removed +=
@@ -222,7 +222,7 @@ impl Run {
             let life = running.life;
             slot.state = State::Down(self.world.clock.elapsed() + back_after);
             slot.leaving = false;
-            self.world.scheduler.kill(life);
+            self.world.kill_member(life);
         }
     }
 }

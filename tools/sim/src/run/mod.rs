@@ -141,7 +141,7 @@ impl Run {
         let plan = &self.world.plan;
         let total = plan.records * (1 + plan.subscriptions);
         let all = self.moved.1 >= total - total / 16;
-        self.faults.is_empty() && (all || self.is_bored())
+        self.faults.is_empty() && self.world.cuts.are_over() && (all || self.is_bored())
     }
 
     fn is_bored(&self) -> bool {

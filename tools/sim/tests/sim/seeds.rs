@@ -1,6 +1,6 @@
 //! What the simulation says of the product, and what makes it worth something.
 
-use procession_sim::{Bug, Coverage, Outcome, Plan, run, shrink};
+use procession_sim::{Bug, Coverage, Fault, Outcome, Plan, What, run, shrink};
 
 /// How many seeds: more in the long form.
 fn seeds(default: u64) -> u64 {
@@ -23,11 +23,34 @@ fn every_promise_holds_under_every_fault_for_many_seeds() {
         sum.add(&outcome.coverage);
     }
     println!("{sum}");
+    let Coverage { cuts, cancelled_by_cuts, .. } = sum;
+    assert!(cancelled_by_cuts >= cuts / 4, "{cuts} cuts cancelled only {cancelled_by_cuts} turns");
     for (name, count) in sum.all() {
         // What is rare has its chance in the long form.
         let rare = ["forced", "zombies", "fenced_effects", "fenced_commits", "full_disk_refusals"];
         let needed = u64::from(!rare.contains(&name) || sum.seeds >= 1000);
         assert!(count >= needed, "{name}: nothing of the kind happened in {} seeds", sum.seeds);
+    }
+}
+
+/// A member with a single group has one long turn and nothing else to do, so only its own timer can end that turn.
+#[test]
+fn an_idle_member_that_is_cut_off_cancels_its_turn_before_the_partition_moves() {
+    for (hangs, store) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cancelled = 0;
+        // These seeds have leases, several members and no blocking handler.
+        for seed in [6, 20, 34, 48] {
+            let what = What::CutOff { after_ms: 1200, for_ms: 3000, hangs, store };
+            let mut plan = Plan::of(seed);
+            plan.records = 40;
+            plan.groups = 1;
+            plan.partitions = 1;
+            plan.faults = vec![Fault { after: 20, steps: 0, what }];
+            let outcome = run(&plan);
+            assert_eq!(outcome.failure, None, "seed {seed}, {what:?}");
+            cancelled += outcome.coverage.cancelled_by_cuts;
+        }
+        assert!(cancelled >= 2, "only {cancelled} turns cancelled; hangs: {hangs}, store: {store}");
     }
 }
 
