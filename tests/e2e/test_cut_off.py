@@ -91,6 +91,7 @@ def test_a_member_that_loses_only_its_heartbeats_in_a_rebalance(run, kind, fault
 
 @cases("scope,fault,load", SCOPES, FAULTS, LOADS, in_ci=[("coordinator", "close", "traffic")])
 def test_the_session_of_the_consumer_protocol_is_that_of_the_group(run, scope, fault, load):
+    """It is 10 s here, with the default interval between heartbeats."""
     group = new_group(run, "consumer")
     group.set_session(10_000, 5_000)
     _, cut = two_members(group, "rust", load)
@@ -234,26 +235,14 @@ def new_group(run, kind):
 def two_members(group, handler, load):
     """Returns both once they have their partitions. With a sticky assignment, the first has two of the three."""
 
-    def owners():
-        """Runs a record of each key."""
-        since = time.monotonic()
-        for key in KEYS:
-            group.send(key)
-
-        def runs():
-            return {it.record["key"]: it.member for it in group.turns() if it.record["sent"] > since and it.ended}
-
-        wait_until(lambda: runs().keys() >= set(KEYS), "a turn of each key", poll_s=0.2)
-        return runs()
-
     def start(name):
         proxy = group.new_proxy()
         member = group.start(name, handler, None, proxy=proxy)
-        wait_until(lambda: member in owners().values(), f"a turn on {member.id}", poll_s=0.5)
+        wait_until(lambda: member in group.owners(KEYS).values(), f"a turn on {member.id}", poll_s=0.5)
         return member, proxy
 
     started = [start(name) for name in "ab"]
-    settled = owners()
+    settled = group.owners(KEYS)
     if load == "traffic":
         group.send_quick_records()
     return [Cuttable(member, proxy, [key for key in KEYS if settled[key] is member]) for member, proxy in started]
@@ -349,7 +338,8 @@ def wait_for_a_move(group, partitions, member):
 def assert_warned(member, turns):
     """A warning names only the first few keys."""
     warnings = member.cancellations()
-    assert any(turn.record["key"] in warning for warning in warnings for turn in turns), member.process.summary()
+    keys = [f'"{turn.record["key"]}"' for turn in turns]
+    assert any(key in warning for warning in warnings for key in keys), member.process.summary()
 
 
 def assert_nothing_is_cancelled(group):

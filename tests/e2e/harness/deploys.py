@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 from collections import Counter, defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -24,11 +25,14 @@ PROPERTIES = {
     "eager": ["partition.assignment.strategy=range"],
     "static": ["group.instance.id={name}", "session.timeout.ms=20000"],
 }
-QUICK_KEYS, QUICK_PER_S = 40, 10
+QUICK_KEYS = tuple(f"quick-{number}" for number in range(40))
+QUICK_PER_S = 10
 # Enough for a slow turn in every partition, and few enough to leave places for the quick records.
 SLOW_KEYS = 20
 # The values of `--interface` in `slow_turns`, by the name of the handler.
 INTERFACES = {"rust": "run", "stream": "stream", "bulk": "bulk"}
+# Runs a command as process 1 of a host with the name that precedes it, as in a container. This needs root.
+CONTAINER = ["unshare", "--pid", "--uts", "--fork", "--kill-child", "sh", "-c", 'hostname "$0" && exec "$@"']
 TOKEN = "0123456789abcdef0123456789abcdef"
 
 
@@ -63,7 +67,8 @@ class Member:
         self._read_bytes = 0
         self._running: dict[str, Turn] = {}
         log = proxy.redirect(group.log) if proxy else group.log
-        options = [log, "--subscription", group.name, "--member-name", self.id]
+        options = [log, "--subscription", group.name]
+        options += [] if group.uses_containers else ["--member-name", self.id]
         options += [f"-X{it.format(name=name)}" for it in group.properties]
         limit_s = group.turn_max_s
         if handler == "http":
@@ -79,7 +84,10 @@ class Member:
             command += [f"--interface={INTERFACES[handler]}"]
             command += [f"--hand-over-after-ms={hand_over_ms}"] if hand_over_ms else []
             command += [f"--turn-max-s={limit_s}"] if limit_s else []
+        if group.uses_containers:
+            command = [*CONTAINER, name, *command]
         self.process: Process = run.start(command, PROCESSION_ADMIN_TOKEN=TOKEN, NO_COLOR="1")
+        self.process.signals_its_group = group.uses_containers
         self._prints_turns = handler != "http"
 
     def _work(self, request: Request) -> int:
@@ -120,7 +128,7 @@ class Member:
 
     def cancellations(self) -> list[str]:
         """Its warnings about turns that it has cancelled because it was cut off."""
-        return [line for line in self.process.errors().splitlines() if "cancelling" in line]
+        return [line for line in self.process.errors().splitlines() if "cancelling the turn" in line]
 
     def wait_for_work(self) -> "Member":
         wait_until(lambda: self.turns() or not self.process.is_running(), f"a turn on {self.id}", poll_s=0.2)
@@ -146,6 +154,8 @@ class Group:
         self.partitions = partitions or (6 if self.is_kafka else 8)
         # The timeout and the drain limit of members that start later. With None, they have the production defaults.
         self.turn_max_s: int | None = 480
+        # Each member then has the default name, `NAME:1`, which is the same after a restart.
+        self.uses_containers = False
         self.members: list[Member] = []
         self._sent: Counter[str] = Counter()
         self._lock, self._quiet = threading.Lock(), threading.Event()
@@ -199,13 +209,25 @@ class Group:
             self._sender.stdin.write(json.dumps(record).encode() + b"\n")
             self._sent[key] += 1
 
-    def send_quick_records(self) -> None:
+    def owners(self, keys: Sequence[str]) -> dict[str, Member]:
+        """Sends a record for each key, and returns the members that have run them."""
+        since = time.monotonic()
+        for key in keys:
+            self.send(key)
+
+        def runs() -> dict[str, Member]:
+            return {it.record["key"]: it.member for it in self.turns() if it.record["sent"] > since and it.ended}
+
+        wait_until(lambda: runs().keys() >= set(keys), "a turn of each key", poll_s=0.2)
+        return {key: member for key, member in runs().items() if key in keys}
+
+    def send_quick_records(self, keys: Sequence[str] = QUICK_KEYS) -> None:
         """Sends until `finish`."""
 
         def send() -> None:
-            numbers = itertools.count()
+            cycle = itertools.cycle(keys)
             while not self._quiet.wait(1 / QUICK_PER_S):
-                self.send(f"quick-{next(numbers) % QUICK_KEYS}")
+                self.send(next(cycle))
 
         thread = threading.Thread(target=send)
         thread.start()

@@ -18,6 +18,8 @@ class Process:
 
     def __init__(self, command: list[str], output: Path, environment: dict[str, str], given: str = "") -> None:
         self._command, self.output, self._environment = command, output, environment
+        # For a program that runs below a wrapper which passes no signals on.
+        self.signals_its_group = False
         output.with_suffix(".in").write_text(given)
         self.start()
 
@@ -38,7 +40,10 @@ class Process:
             )
 
     def send_signal(self, number: signal.Signals) -> None:
-        self._child.send_signal(number)
+        if self.signals_its_group and self.is_running():
+            os.killpg(self._child.pid, number)
+        else:
+            self._child.send_signal(number)
 
     def kill(self) -> bool:
         """Returns False if the program had already ended."""
