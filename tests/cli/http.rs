@@ -2,6 +2,7 @@
 
 mod batches;
 mod config;
+mod cut_off;
 mod handovers;
 mod open_files;
 mod options;

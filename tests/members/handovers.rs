@@ -6,16 +6,18 @@ use std::cell::RefCell;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use futures::future::{join, join3, select};
+use futures::{FutureExt, StreamExt};
 use procession::{
     Appending, Consumer, ConsumerBuilder, Failure, FileLog, GroupCondition, Handle, Log, NotMoved,
     Offset, Order, Output, Partition, SeekTo, Turn, Warning,
 };
+use procession_core::{OneOrMany, Outcome, Receipts, Runtime};
 use procession_memory::MemoryLog;
 
 use crate::support::hooked::{Hooked, Unanswered};
@@ -233,6 +235,58 @@ fn a_member_that_cannot_renew_cancels_its_turn_before_the_owner_repeats_it() {
     site.deploy(site.old(), async |_, _| site.is_old_cut_off.store(true, Ordering::SeqCst));
     // Its last renewal was at 17 s.
     assert_eq!(site.turns(), ["old 0 0-57", "new 2 12-12", "new 0 62-242", "new 1 242-242"]);
+}
+
+/// The receipt of an append that runs in another task.
+struct Later(Mutex<oneshot::Receiver<OneOrMany<Outcome>>>);
+
+impl Receipts for Later {
+    fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
+        self.0.lock().unwrap().poll_unpin(cx).map(Result::unwrap)
+    }
+}
+
+#[test]
+fn a_key_continues_when_a_delayed_renewal_is_stored_after_its_turn_was_cancelled() {
+    let site = Site::new(&SLOW);
+    let world = site.world.clone();
+    let controls = Hooked::new(site.controls.clone()).on_append(move |log, batch| {
+        let (log, clock, (stored, receipt)) = (log.clone(), world.clone(), oneshot::channel());
+        world.spawn(Box::pin(async move {
+            if (secs(20)..secs(60)).contains(&clock.elapsed()) {
+                clock.sleep(secs(60) - clock.elapsed()).await;
+            }
+            let _ = stored.send(log.append(batch).await);
+        }));
+        Appending::waiting(Arc::new(Later(Mutex::new(receipt))), 0, 1)
+    });
+    site.deploy(site.plain("old").controls(controls).hand_over_after(secs(2)), async |_, _| {});
+    assert_eq!(site.turns(), ["old 0 0-57", "new 2 12-12", "new 0 60-240", "new 1 240-240"]);
+}
+
+#[test]
+fn an_owner_that_starts_after_a_kill_waits_for_a_whole_lease() {
+    let site = Site::new(&SLOW);
+    let [old, first, second] =
+        [site.old(), site.new_member(), site.new_member()].map(|builder| builder.build().unwrap());
+    let handles = [&old, &first, &second].map(Consumer::handle);
+    let killed = async {
+        select(pin!(site.work("old", old)), pin!(site.world.sleep(secs(30)))).await;
+    };
+    let owners = async {
+        site.world.sleep(secs(10)).await;
+        site.work("first", first).await;
+        site.work("second", second).await;
+    };
+    let shutdowns = async {
+        for (handle, after) in handles.iter().zip([10, 50, 1000]) {
+            site.world.sleep(secs(after)).await;
+            handle.request_shutdown();
+        }
+    };
+    site.world.block_on(join3(killed, owners, shutdowns));
+    // The second owner starts at 60 s, and cannot tell how old the last renewal is.
+    assert_eq!(site.turns(), ["old 0 0-30", "second 0 105-285", "second 1 285-285"]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod added;
 mod backends;
 mod churn;
 mod claims;
+mod cut_off;
 mod edge_cases;
 mod ends;
 mod first_reads;

@@ -66,7 +66,7 @@ fn new_command<'a>(folder: &'a Folder, more: &str) -> Sidecar<'a> {
     new
 }
 
-fn is_running(pid: &str) -> bool {
+pub(super) fn is_running(pid: &str) -> bool {
     let pid = rustix::process::Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
     rustix::process::test_kill_process(pid).is_ok()
 }

@@ -31,6 +31,8 @@ struct State {
     contact: Contact,
     /// `contact.renewed` without the last heartbeat, whose response may still turn out to be an error.
     renewed_before: Duration,
+    /// When the heartbeat that awaits its response was sent.
+    sent_at: Option<Duration>,
     /// The connection on which the join waits.
     join_socket: Option<TcpStream>,
 }
@@ -47,16 +49,24 @@ impl Heartbeats {
     }
 
     /// A request was written to the connection that `socket` duplicates.
-    pub(super) fn sent(&self, api_key: i16, socket: impl FnOnce() -> Option<TcpStream>) {
+    pub(super) fn sent(
+        &self,
+        api_key: i16,
+        socket: impl FnOnce() -> Option<TcpStream>,
+        now: Duration,
+    ) {
         if JOINS.contains(&api_key) {
             let mut state = lock(&self.0);
             state.contact.is_joining = true;
             state.join_socket = socket();
         }
+        if RENEWALS.contains(&api_key) {
+            lock(&self.0).sent_at = Some(now);
+        }
     }
 
-    /// A request has ended. `sent_at` is `None` if it got no response.
-    pub(super) fn ended(&self, api_key: i16, sent_at: Option<Duration>) {
+    /// A request has ended, possibly before it was sent. librdkafka reports that twice.
+    pub(super) fn ended(&self, api_key: i16, is_answered: bool) {
         if JOINS.contains(&api_key) {
             let mut state = lock(&self.0);
             state.contact.is_joining = false;
@@ -64,8 +74,12 @@ impl Heartbeats {
         }
         if RENEWALS.contains(&api_key) {
             let mut state = lock(&self.0);
-            state.renewed_before = state.contact.renewed;
-            state.contact.renewed = state.renewed_before.max(sent_at.unwrap_or_default());
+            let sent_at = state.sent_at.take();
+            if !is_answered {
+                state.renewed_before = state.contact.renewed;
+            } else if let Some(sent_at) = sent_at {
+                state.renewed_before = std::mem::replace(&mut state.contact.renewed, sent_at);
+            }
         }
     }
 
@@ -82,18 +96,24 @@ mod tests {
 
     const S: fn(u64) -> Duration = Duration::from_secs;
 
+    fn exchange(heartbeats: &Heartbeats, api_key: i16, second: u64, is_answered: bool) {
+        heartbeats.sent(api_key, || None, S(second));
+        heartbeats.ended(api_key, is_answered);
+        heartbeats.ended(api_key, is_answered);
+    }
+
     #[test]
     fn only_an_accepted_heartbeat_renews_the_session() {
         for heartbeat in [Api::Heartbeat as i16, CONSUMER_GROUP_HEARTBEAT] {
             let heartbeats = Heartbeats::default();
-            heartbeats.ended(heartbeat, Some(S(10)));
-            heartbeats.ended(Api::OffsetFetch as i16, Some(S(11)));
-            for sent_at in [None, Some(S(13)), Some(S(16)), None] {
-                heartbeats.ended(heartbeat, sent_at);
+            exchange(&heartbeats, heartbeat, 10, true);
+            exchange(&heartbeats, Api::OffsetFetch as i16, 11, true);
+            for (second, is_answered) in [(12, false), (13, true), (14, true), (15, false)] {
+                exchange(&heartbeats, heartbeat, second, is_answered);
                 heartbeats.failed();
                 assert_eq!(heartbeats.contact().renewed, S(10));
             }
-            heartbeats.ended(heartbeat, Some(S(22)));
+            exchange(&heartbeats, heartbeat, 22, true);
             assert_eq!(heartbeats.contact().renewed, S(22));
         }
     }
@@ -101,10 +121,11 @@ mod tests {
     #[test]
     fn a_member_is_joining_until_its_request_ends() {
         let heartbeats = Heartbeats::default();
-        heartbeats.sent(Api::JoinGroup as i16, || None);
-        heartbeats.ended(Api::Heartbeat as i16, Some(S(1)));
+        heartbeats.sent(Api::Heartbeat as i16, || None, S(1));
+        heartbeats.sent(Api::JoinGroup as i16, || None, S(2));
+        heartbeats.ended(Api::Heartbeat as i16, true);
         assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
-        heartbeats.ended(Api::JoinGroup as i16, None);
+        heartbeats.ended(Api::JoinGroup as i16, false);
         assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: false });
     }
 }

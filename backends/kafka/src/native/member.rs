@@ -171,8 +171,10 @@ impl GroupClient {
             if !has_abandoned {
                 // SAFETY: the client is alive.
                 unsafe { bindings::rd_kafka_unsubscribe(self.native()) };
-                has_abandoned = Instant::now() >= abandon_join_at
-                    && self.client.context().responses.heartbeats.abandon_join();
+            }
+            // librdkafka sends a `SyncGroup` up to three times.
+            if Instant::now() >= abandon_join_at {
+                has_abandoned |= self.client.context().responses.heartbeats.abandon_join();
             }
             // After an error, the deadline ends the wait.
             match feed.next(CHECK_LEFT_EVERY, 1) {

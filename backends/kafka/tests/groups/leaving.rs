@@ -20,6 +20,8 @@ struct Rejoining {
     owner: Option<Member>,
     gate: Gate,
     has_left: Arc<AtomicBool>,
+    /// All later responses are held back too.
+    holds_all: Arc<AtomicBool>,
 }
 
 impl Rejoining {
@@ -31,7 +33,8 @@ impl Rejoining {
         let (gate, [is_held, has_left]) = (Gate::default(), [(); 2].map(|()| Arc::default()));
         let (inside, holds, leaves): (_, Arc<AtomicBool>, Arc<AtomicBool>) =
             (gate.clone(), Arc::clone(&is_held), Arc::clone(&has_left));
-        let heartbeats = AtomicU32::new(0);
+        let (heartbeats, holds_all) = (AtomicU32::new(0), Arc::new(AtomicBool::new(false)));
+        let is_all_held = Arc::clone(&holds_all);
         let brokers = proxy(&broker(), move |request, response| {
             if request.is(Api::Heartbeat) && heartbeats.fetch_add(1, SeqCst) == 3 {
                 let code = Answer::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS as i16;
@@ -39,13 +42,15 @@ impl Rejoining {
             } else if request.is(step) && heartbeats.load(SeqCst) > 3 {
                 holds.store(true, SeqCst);
                 inside.pass();
+            } else if is_all_held.load(SeqCst) {
+                inside.pass();
             }
             leaves.fetch_or(request.is(Api::LeaveGroup), SeqCst);
         });
         let site = site.through(brokers);
         let member = site.run(site.builder("m2").drain_within(QUICK), |_| async {});
         member.wait("second join", |_| is_held.load(SeqCst));
-        Self { member, owner, gate, has_left }
+        Self { member, owner, gate, has_left, holds_all }
     }
 }
 
@@ -53,7 +58,7 @@ impl Rejoining {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
     let run = |step, protocol, is_standby| {
-        let Rejoining { member, owner, gate, has_left } =
+        let Rejoining { member, owner, gate, has_left, .. } =
             Rejoining::until(step, protocol, is_standby);
         member.handle.request_shutdown();
         // The test is weaker, but still passes, if the member has not begun to leave by then.
@@ -76,9 +81,32 @@ fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_member_whose_rebalance_does_not_end_says_that_it_could_not_leave() {
-    let Rejoining { member, owner, gate, .. } =
+fn a_member_whose_rebalance_does_not_end_leaves_over_a_new_connection() {
+    let run = |step, protocol, is_standby| {
+        let Rejoining { member, owner, gate, has_left, .. } =
+            Rejoining::until(step, protocol, is_standby);
+        member.leave();
+        assert!(has_left.load(SeqCst), "{step:?}, {protocol:?}, standby: {is_standby}");
+        gate.open();
+        if let Some(owner) = owner {
+            owner.leave();
+        }
+    };
+    thread::scope(|scope| {
+        for step in [Api::JoinGroup, Api::SyncGroup] {
+            scope.spawn(move || run(step, Protocol::Cooperative, true));
+            scope.spawn(move || run(step, Protocol::Cooperative, false));
+            scope.spawn(move || run(step, Protocol::Eager, true));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_whose_coordinator_does_not_answer_says_that_it_could_not_leave() {
+    let Rejoining { member, owner, gate, holds_all, .. } =
         Rejoining::until(Api::JoinGroup, Protocol::Cooperative, true);
+    holds_all.store(true, SeqCst);
     member.handle.request_shutdown();
     let error = member.end().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");

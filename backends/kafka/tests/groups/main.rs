@@ -8,6 +8,7 @@ mod brokers;
 #[path = "../../../file/tests/leases/children.rs"]
 mod children;
 mod costs;
+mod cut_off;
 mod exactly_once;
 mod failover;
 mod growing;

@@ -226,6 +226,12 @@ impl ExtensionHandle<'_> {
         self.0.engine().is_some_and(|it| it.locked(|state| state.running().is_cancelled(turn)))
     }
 
+    /// Whether the turn must end at once, because its member is cut off and another may soon run its key.
+    #[must_use]
+    pub fn is_expired(&self, turn: TurnId) -> bool {
+        self.0.engine().is_some_and(|it| it.locked(|state| state.running().is_expired(turn)))
+    }
+
     /// Whether the turn keeps running although its partition moves.
     #[must_use]
     pub fn is_handed_over(&self, turn: TurnId) -> bool {

@@ -24,7 +24,7 @@ const PERMANENT: i32 = 65;
 const UNAVAILABLE: i32 = 69;
 const NO_BREAKER: &str = "the command has reported an outage with exit code 69, which spends an attempt; \
     pass --circuit-breaker to make records wait until the outage ends";
-/// How often a command that was handed over checks whether its turn is cancelled.
+/// How often the turns of the running commands are checked for a cancellation.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The script, and the processes that are running it.
@@ -51,7 +51,7 @@ struct Started {
     claim: Claim,
     turn: TurnId,
     group: Group,
-    /// It was killed after a handover, because its turn was cancelled.
+    /// It was killed, because its turn was cancelled.
     is_cancelled: bool,
 }
 
@@ -76,13 +76,22 @@ impl Commands {
         })
     }
 
-    /// Call it before the consumer runs.
-    pub(super) fn set_consumer(&self, consumer: Handle) {
+    /// Starts a thread that ends the commands of cancelled turns, because the consumer cannot cancel a turn that
+    /// blocks its thread. Call it before the consumer runs.
+    pub(super) fn watch(self: &Arc<Self>, consumer: Handle) -> Result<(), CliError> {
         self.consumer.get_or_init(|| consumer);
+        let commands = Arc::downgrade(self);
+        let watch = move || {
+            while commands.upgrade().inspect(|commands| commands.kill_cancelled()).is_some() {
+                thread::sleep(CHECK_EVERY);
+            }
+        };
+        thread::Builder::new().spawn(watch).map_err(|e| format!("cannot start a thread: {e}"))?;
+        Ok(())
     }
 
     /// Blocks until the command has exited.
-    pub(super) fn run(self: &Arc<Self>, turn: &Turn, has_breaker: bool) -> Verdict {
+    pub(super) fn run(&self, turn: &Turn, has_breaker: bool) -> Verdict {
         let halt = |cause: String| {
             let script = &self.script;
             Verdict::Halt(Halt::Error(format!(
@@ -141,10 +150,10 @@ impl Commands {
 
     /// Ends the commands of partitions that another member is about to get. The consumer ignores their verdicts.
     /// Commands that were handed over keep running until their turns are cancelled.
-    pub(super) fn revoke(self: &Arc<Self>, claims: &[Claim]) {
+    pub(super) fn revoke(&self, claims: &[Claim]) {
         let mut running = self.running();
         let revoked = running.commands.iter().filter(|it| claims.contains(&it.claim));
-        let ended = revoked.filter(|it| !self.watch_if_handed_over(it.turn));
+        let ended = revoked.filter(|it| !self.is_handed_over(it.turn));
         let groups: Vec<_> = ended.map(|it| it.group).collect();
         if running.is_shutting_down {
             running.interrupted += groups.len();
@@ -161,33 +170,23 @@ impl Commands {
         self.running().interrupted
     }
 
-    /// Returns whether the turn was handed over, and a thread now watches it. The consumer cannot cancel a turn that
-    /// blocks its thread.
-    fn watch_if_handed_over(self: &Arc<Self>, turn: TurnId) -> bool {
-        let Some(consumer) = self.consumer.get().filter(|it| it.extension().is_handed_over(turn))
-        else {
-            return false;
-        };
-        let (commands, consumer) = (Arc::clone(self), consumer.clone());
-        let watch = move || {
-            while consumer.extension().is_handed_over(turn) {
-                if consumer.extension().is_cancelling(turn) {
-                    return commands.cancel(turn);
-                }
-                thread::sleep(CHECK_EVERY);
-            }
-        };
-        thread::Builder::new().spawn(watch).is_ok()
+    fn is_handed_over(&self, turn: TurnId) -> bool {
+        self.consumer.get().is_some_and(|consumer| consumer.extension().is_handed_over(turn))
     }
 
-    /// Gives the command no grace period, which could outlast the lease on its key.
-    fn cancel(&self, turn: TurnId) {
+    /// Kills the commands whose keys another member may soon run. A grace period could outlast the lease.
+    fn kill_cancelled(&self) {
+        let Some(consumer) = self.consumer.get().map(Handle::extension) else { return };
         let running = &mut *self.running();
-        for command in running.commands.iter_mut().filter(|it| it.turn == turn && !it.is_cancelled)
-        {
-            command.is_cancelled = true;
-            running.interrupted += usize::from(running.is_shutting_down);
-            kill(&[command.group]);
+        for command in running.commands.iter_mut().filter(|command| !command.is_cancelled) {
+            let turn = command.turn;
+            if consumer.is_expired(turn)
+                || consumer.is_handed_over(turn) && consumer.is_cancelling(turn)
+            {
+                command.is_cancelled = true;
+                running.interrupted += usize::from(running.is_shutting_down);
+                kill(&[command.group]);
+            }
         }
     }
 
@@ -196,15 +195,13 @@ impl Commands {
     }
 
     /// `None` after [`stop`](Self::stop).
-    fn wait_for(self: &Arc<Self>, turn: &Turn) -> io::Result<Option<Ended>> {
+    fn wait_for(&self, turn: &Turn) -> io::Result<Option<Ended>> {
         let Some(mut process) = self.processes.start(&mut self.command(turn))? else {
             return Ok(None);
         };
         let (group, (exited, has_exited)) = (process.group(), mpsc::channel::<()>());
         let started = Started { claim: turn.claim(), turn: turn.id(), group, is_cancelled: false };
         self.running().commands.push(started);
-        // Its partition may have moved while the process was starting.
-        self.watch_if_handed_over(turn.id());
         let end_after = move |limit: Duration| {
             let is_late = has_exited.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             is_late.then(|| {

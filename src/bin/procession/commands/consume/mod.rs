@@ -112,7 +112,7 @@ async fn consume(
     }
     let consumer = builder.build()?;
     if let Some(commands) = &commands {
-        commands.set_consumer(consumer.handle());
+        commands.watch(consumer.handle())?;
     }
     sources::report_no_match(args, &consumer.handle());
     keys::copy_pauses(&consumer.handle(), config).await?;

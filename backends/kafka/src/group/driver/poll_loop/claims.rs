@@ -10,6 +10,7 @@ use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::PollLoop;
 use crate::append::Outputs;
+use crate::config::Protocol;
 use crate::group::commands::{ClaimRequest, FetchedCommit};
 use crate::group::driver::join::RECREATED_HINT;
 use crate::group::driver::progress::UncommittedByPartition;
@@ -165,6 +166,9 @@ impl PollLoop {
         if self.assignment.is_lost(&member) {
             return self.commit_failed(id, Code::AssignmentLost);
         }
+        if let Some(code) = self.stale_epoch.refusal(self.client.contact().renewed) {
+            return self.commit_failed(id, code);
+        }
         let entries = self.still_owned(&member, entries);
         if entries.is_empty() {
             return;
@@ -224,7 +228,10 @@ impl PollLoop {
         result: Result<(), Code>,
     ) {
         self.unanswered.answered(id, result);
-        if result.is_err() {
+        if let Err(code) = result {
+            if self.join_config.options.protocol == Protocol::Consumer {
+                self.stale_epoch.commit_failed(code, self.client.contact().renewed);
+            }
             // The response can arrive before the fatal error.
             self.replace_if_self_fenced();
         }
