@@ -123,6 +123,8 @@ impl PostgresOptions {
     }
 
     /// How long a silent consumer keeps its partitions, from 100 ms to 24 hours; 10 s by default.
+    ///
+    /// A consumer that cannot reach the database for nine tenths of this time cancels its running turns.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease;
         self

@@ -10,7 +10,7 @@ use procession_core::ErrorKind;
 use procession_kafka::Protocol;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
-use crate::support::{Member, Site, broker, proxy, sleep};
+use crate::support::{Member, Site, broker, collect_logs, proxy, sleep, take_logs};
 use crate::{Gate, QUICK};
 
 /// A member that joins again, while a proxy holds back the response to one step of that.
@@ -106,11 +106,19 @@ fn a_member_whose_rebalance_does_not_end_leaves_over_a_new_connection() {
 fn a_member_whose_coordinator_does_not_answer_says_that_it_could_not_leave() {
     let Rejoining { member, owner, gate, holds_all, .. } =
         Rejoining::until(Api::JoinGroup, Protocol::Cooperative, true);
+    collect_logs();
     holds_all.store(true, SeqCst);
     member.handle.request_shutdown();
-    let error = member.end().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
-    assert!(error.to_string().contains("session.timeout.ms"), "{error}");
+    let subscription = member.handle.subscription().to_owned();
+    // It is a warning if librdkafka gives the request up before the consumer's deadline.
+    let message = match member.end() {
+        Ok(_) => take_logs(&subscription).concat(),
+        Err(error) => {
+            assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
+            error.to_string()
+        }
+    };
+    assert!(message.contains("will remove this member after `session.timeout.ms`"), "{message}");
     gate.open();
     if let Some(owner) = owner {
         owner.leave();

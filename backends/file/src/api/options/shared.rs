@@ -110,7 +110,7 @@ impl SharedOptions {
     /// from 100 ms to 24 h. The partitions of a process that exits move at once.
     ///
     /// A thread renews the lease after a quarter of this time, on the monotonic clock, so it does not limit a turn.
-    /// Without a renewal, no turn starts in its last fifth.
+    /// Without a renewal, no turn starts in its last fifth, and running turns are cancelled in its last tenth.
     ///
     /// A handoff from a stopped process waits until its lease ends. If it resumes after that, it
     /// starts no turn in the lost partitions, its claims and commits are refused, and it joins
