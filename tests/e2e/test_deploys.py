@@ -84,7 +84,7 @@ def test_the_permit_events_keep_their_order_through_shutdowns_and_kills(run, rng
     outcome = group.finish(seconds=600)
 
     history = merge(group.members)
-    check = ordercheck(run, built, history)
+    check = ordercheck(run, built, history, "--strict-zombies")
     killed, moved = sum(bool(it.killed_at) for it in group.members), turns_that_outlived_their_claim(history)
     print(f"stops={kills} kills={killed} turns_handed_over={moved} {outcome}\n{check.text()}")
     check.ended()

@@ -71,11 +71,12 @@ def test_a_member_leaves_after_another_has_crashed(run, kind, name, load):
     stop_s = longest_stop_s(survivor, since)
     print(f"code={code} exit_s={exit_s:.1f} stop_s={stop_s}")
 
-    # Only a cooperative member runs turns while its JoinGroup waits, and it cannot commit them until that has ended.
-    has_uncommitted = (kind, name, load) == ("cooperative", "new", "traffic")
-    assert code == int(has_uncommitted), leaving.process.summary()
-    if has_uncommitted:
-        assert "commit" in leaving.process.errors().splitlines()[-1]
+    # A commit waits behind a JoinGroup. Even an idle member has a last one, which clears the mark of the crash guard.
+    # An eager member has committed before it joined.
+    last_commit_fails = (kind, name) == ("cooperative", "new")
+    assert code == int(last_commit_fails), leaving.process.summary()
+    if last_commit_fails:
+        assert "last commit" in leaving.process.errors().splitlines()[-1]
         # `finish` expects a clean exit from each other member.
         leaving.killed_at = time.monotonic()
     check(group)
