@@ -121,8 +121,8 @@ def test_a_cancelled_turn_spends_no_attempt(run, kind, handler):
     assert_warned(cut.member, [turn])
 
 
-@pytest.mark.parametrize("kind", ["postgres", *KAFKA])
-def test_the_permit_events_keep_their_order_through_cuts(run, rng, kills, built, kind):
+@cases("kind,hand_over_ms", ["postgres", *KAFKA], [None, 500])
+def test_the_permit_events_keep_their_order_through_cuts(run, rng, kills, built, kind, hand_over_ms):
     """One event in a hundred takes two leases or sessions. Kafka's session is 6 s.
 
     Each cut lasts until a partition has moved. The next follows at once, and so often during a rebalance.
@@ -135,7 +135,7 @@ def test_the_permit_events_keep_their_order_through_cuts(run, rng, kills, built,
     proxies = {}
     for name in "abc":
         proxy = group.new_proxy()
-        proxies[group.start(name, "rust", None, proxy=proxy)] = proxy
+        proxies[group.start(name, "rust", hand_over_ms, proxy=proxy)] = proxy
     wait_until(lambda: set(last_owners(group.members).values()) == set(proxies), "a claim by each member", poll_s=0.2)
 
     for cut in range(kills):

@@ -128,7 +128,9 @@ class Member:
 
     def cancellations(self) -> list[str]:
         """Its warnings about turns that it has cancelled because it was cut off."""
-        return [line for line in self.process.errors().splitlines() if "cancelling the turn" in line]
+        # The CLI prints only the message.
+        mark = 'warning="turns_cancelled"' if self._prints_turns else "cancelling the turn"
+        return [line for line in self.process.errors().splitlines() if mark in line]
 
     def wait_for_work(self) -> "Member":
         wait_until(lambda: self.turns() or not self.process.is_running(), f"a turn on {self.id}", poll_s=0.2)
