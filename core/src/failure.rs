@@ -118,6 +118,8 @@ struct Symptoms {
     is_bug: bool,
     /// The contents of a record are the cause, and not the dependency.
     is_of_record: bool,
+    /// A worker process has lost its lease, which says nothing about the dependency.
+    is_lost_lease: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -450,6 +452,16 @@ impl Failure {
     #[must_use]
     pub const fn is_bug(&self) -> bool {
         self.symptoms.is_bug
+    }
+
+    /// A transient failure that spends an attempt, and that the circuit breaker ignores.
+    pub(crate) fn lost_lease(why: String) -> Self {
+        let symptoms = Symptoms { is_lost_lease: true, ..Symptoms::default() };
+        Self { symptoms, ..Self::transient(why) }
+    }
+
+    pub(crate) const fn is_lost_lease(&self) -> bool {
+        self.symptoms.is_lost_lease
     }
 
     pub(crate) const fn is_with_bulk(&self) -> bool {

@@ -76,6 +76,14 @@ fn half_of_the_records_failing_is_one_critical_alert() {
     incident.run(answer(|it| it.record < 0.5, http_503)).pages_once_after(5);
 }
 
+/// The circuit breaker opens and closes all the time.
+#[test]
+#[ignore = "needs promtool"]
+fn a_flood_of_bad_records_is_one_critical_alert() {
+    let incident = Incident { rate: 10.0, ..Incident::short("flood") };
+    incident.run(answer(|it| it.record < 0.95, http_500)).pages_once_after(5);
+}
+
 #[test]
 #[ignore = "needs promtool"]
 fn slow_failures_of_a_third_of_the_records_are_one_critical_alert() {

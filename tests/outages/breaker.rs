@@ -54,7 +54,10 @@ fn a_two_minute_outage_parks_nothing_and_full_rate_returns_within_a_second() {
     let is_down = |now| (ms(50)..ms(120_000)).contains(&now);
     let (_, starts) = run_through(setup(5_000, 50_000), 50_000, is_down, Failure::transient);
     let between = |from, to| starts.iter().filter(|at| (ms(from)..ms(to)).contains(at)).count();
-    assert!((590..=600).contains(&between(1_000, 120_000)), "{}", between(1_000, 120_000));
+    // Each key gets one call, ten at a time. Then only the timed probes are left.
+    assert!(between(1_000, 10_000) <= 5_000 + 45, "{}", between(1_000, 10_000));
+    assert!(between(1_000, 2_000) <= 10 * 100 + 15, "{}", between(1_000, 2_000));
+    assert!((540..=550).contains(&between(10_000, 120_000)), "{}", between(10_000, 120_000));
     assert_eq!(between(121_000, 121_100), 2_560, "256 turns at a time");
     assert_logged(1, &["WARN"]);
     assert_logged(1, &["WARN", "circuit breaker opened", "connection refused"]);

@@ -16,6 +16,7 @@ mod suspects;
 mod blame;
 mod breaker;
 mod crashes;
+mod floods;
 mod hung_tenants;
 mod incident;
 mod service;

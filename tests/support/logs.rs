@@ -25,9 +25,13 @@ pub(crate) fn capture() {
 /// Asserts how many events contain all of `parts`.
 #[track_caller]
 pub(crate) fn assert_logged(times: usize, parts: &[&str]) {
-    let lines = LINES.with_borrow(Vec::clone);
-    let found = lines.iter().filter(|line| parts.iter().all(|part| line.contains(part)));
-    assert_eq!(found.count(), times, "{parts:?} in {lines:?}");
+    assert_eq!(count_logged(parts), times, "{parts:?} in {:?}", LINES.take());
+}
+
+/// The number of events that contain all of `parts`.
+pub(crate) fn count_logged(parts: &[&str]) -> usize {
+    let has_parts = |line: &&String| parts.iter().all(|part| line.contains(part));
+    LINES.with_borrow(|lines| lines.iter().filter(has_parts).count())
 }
 
 struct Capture;

@@ -14,7 +14,8 @@ use crate::executor::{CircuitRules, Timeline};
 /// - While it is *down*, because [`min_groups`](Self::min_groups) records in a row have failed or a handler has returned
 ///   [`Failure::unavailable`](crate::Failure::unavailable), the breaker is open and failures spend no attempts.
 ///
-/// Permanent failures and panics neither change the state nor are affected by it. Timeouts count as transient failures.
+/// Permanent failures neither change the state nor are affected by it. Timeouts count as transient failures. So do
+/// panics, except under `until_end` and `Policy::Stop`, where a run with many panicking records would never end.
 /// A failure with a [requested delay](crate::Failure::retry_after) counts only if it is `unavailable`.
 ///
 /// # Probes
@@ -22,8 +23,10 @@ use crate::executor::{CircuitRules, Timeline};
 /// [`probe_every`](Self::probe_every), and two more for each success. It closes when the number of successes reaches
 /// the concurrency, when turns have been succeeding for 5 seconds, or when only failing records are left.
 ///
-/// Probes prefer the newest records that have not failed, so older bad records delay a healthy group by
-/// a few probe intervals for each partition.
+/// Many bad records look like an outage, so the breaker also searches for healthy keys: a first attempt that fails
+/// gives its place to the next key that has not been tried. These calls use `min_groups` places on average, and in a
+/// real outage each waiting key gets one. There is no search after a failure that shows an outage, such as
+/// `unavailable` or a timeout, or under a `Bulk`.
 ///
 /// # Overload
 /// The concurrency is lowered when turns exceed the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) together, or
@@ -56,7 +59,7 @@ use crate::executor::{CircuitRules, Timeline};
 /// # Limits
 /// - Ten bad records in a row look like an outage. They reach the policy only after other records succeed. If there are
 ///   no others, `until_end` does not end.
-/// - While a breaker is open, a few healthy keys among very many failing ones wait until a probe finds them.
+/// - Without the search, a few healthy keys among very many failing ones wait until a probe finds them.
 /// - With the `Slots` executor, a batch of the maximum size in which every record fails waits like an outage.
 /// - If fewer than ten keys of a tenant fail and none succeeds, and `give_up_after` is set with long retries, its
 ///   breaker opens after 20 s. Only the failing keys are then given up.
@@ -68,12 +71,19 @@ use crate::executor::{CircuitRules, Timeline};
 pub struct CircuitBreaker {
     pub(crate) min_groups: usize,
     pub(crate) probe_every: Duration,
+    /// The user has set `probe_every`, which then also limits the search for healthy keys.
+    pub(crate) is_paced: bool,
     pub(crate) give_up_after: Option<Duration>,
 }
 
 impl Default for CircuitBreaker {
     fn default() -> Self {
-        Self { min_groups: 10, probe_every: Duration::from_millis(200), give_up_after: None }
+        Self {
+            min_groups: 10,
+            probe_every: Duration::from_millis(200),
+            is_paced: false,
+            give_up_after: None,
+        }
     }
 }
 
@@ -86,8 +96,12 @@ impl CircuitBreaker {
 
     /// Sets the interval between probes while the breaker is open. The default is 200 ms; `build`
     /// rejects zero.
+    ///
+    /// Setting it also turns off the [search for healthy keys](Self#probes), so that a dependency that is down gets no
+    /// other calls. Healthy keys can then wait for minutes among thousands of bad records.
     pub const fn probe_every(mut self, interval: Duration) -> Self {
         self.probe_every = interval;
+        self.is_paced = true;
         self
     }
 

@@ -162,6 +162,12 @@ impl Action {
             Self::Divert(LetterKind::Parked, _) => "is parked with its key",
         }
     }
+
+    /// Whether a [`word`](Self::word) says that the record goes to a dead-letter or park log.
+    pub(crate) fn is_word_of_letter(word: &str) -> bool {
+        let kinds = [LetterKind::Dead, LetterKind::Cascaded, LetterKind::Parked];
+        kinds.into_iter().any(|kind| Self::Divert(kind, 0).word() == word)
+    }
 }
 
 impl Policies {

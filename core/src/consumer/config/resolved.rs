@@ -99,6 +99,12 @@ impl Config {
         Key { subscription, log, partition: partition.partition }
     }
 
+    /// Whether the circuit breaker counts a panic like an error, because a poisoned lock or an unwrapped error affects
+    /// every record. A run that is meant to end at bad records would then never end.
+    pub(crate) fn counts_panics(&self) -> bool {
+        !self.options.until_end && self.action(Class::Transient) != Action::Stop
+    }
+
     /// What happens to a record whose failure of this class is not retried.
     pub(crate) fn action(&self, class: Class) -> Action {
         self.options.policies.act(class, &self.dead_letter_logs)

@@ -6,11 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::Engine;
 use crate::ErrorKind;
 use crate::consumer::attempt::Running;
+use crate::consumer::config::Action;
 use crate::consumer::report::{Warning, WarningFields};
 use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
 use crate::sync::{Mutex, lock};
-use crate::types::Offset;
+use crate::types::{GroupKey, Offset};
 use crate::wording;
 
 /// Hook calls that are not made yet. Each thread that adds one then empties the queue, which bounds it.
@@ -45,6 +46,8 @@ impl Engine {
             Warning::EndWaits { .. } => admit(8),
             Warning::Overloaded { .. } => admit(9),
             Warning::KeepsWaiting { .. } => admit(10),
+            // The dead-letter log keeps the key and the error of each.
+            Warning::Failed { becomes, .. } if Action::is_word_of_letter(becomes) => admit(11),
             _ => Some(0),
         };
         let fields = WarningFields::of(warning);
@@ -102,6 +105,18 @@ impl Engine {
             };
         }
         if admitted.is_some() { emit!(info) } else { emit!(debug) }
+    }
+
+    /// Logs that a circuit breaker has closed. Among bad records, that happens many times a minute.
+    pub(super) fn log_closed(&self, tenant: Option<&GroupKey>) {
+        let admitted = lock(&self.closed_log_limiter).admit(self.runtime.now());
+        let subscription = &*self.config.subscription;
+        let tenant = tenant.map(tracing::field::display);
+        let suppressed = admitted.filter(|&count| count > 0);
+        match admitted {
+            Some(_) => tracing::info!(subscription, tenant, suppressed, "circuit breaker closed"),
+            None => tracing::debug!(subscription, tenant, "circuit breaker closed"),
+        }
     }
 
     /// A `Warning` has only the index of its log, so its `Display` cannot name it.

@@ -77,8 +77,9 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 11]>,
+    log_limiters: Mutex<[LogLimiter; 12]>,
     retry_log_limiter: Mutex<LogLimiter>,
+    closed_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
     split_sampler: Mutex<SplitSampler>,
     pub(crate) record_key_splits: Mutex<RecordKeySplits>,
@@ -146,6 +147,7 @@ impl Engine {
             hooks: HookQueue::default(),
             log_limiters: Mutex::default(),
             retry_log_limiter: Mutex::default(),
+            closed_log_limiter: Mutex::default(),
             key_sampler: Mutex::default(),
             split_sampler: Mutex::default(),
             record_key_splits: Mutex::default(),
@@ -207,11 +209,7 @@ impl Engine {
             self.reader.wake();
         }
         effects.warnings.iter().for_each(|warning| self.warn(warning));
-        let subscription = &*self.config.subscription;
-        for tenant in effects.circuits_closed {
-            let tenant = tenant.as_ref().map(tracing::field::display);
-            tracing::info!(subscription, tenant, "circuit breaker closed");
-        }
+        effects.circuits_closed.iter().for_each(|tenant| self.log_closed(tenant.as_ref()));
         effects.drained.into_iter().for_each(|(drain, drained)| drain.report(drained));
         effects.wake_consumers.iter().for_each(|consumer| consumer.notify());
         if effects.wake_workers {

@@ -192,8 +192,12 @@ impl Engine {
         error: &str,
         now: Instant,
     ) -> Blame {
-        let is_transient = matches!(end, TurnEnd::Transient | TurnEnd::TimedOut);
-        if !is_transient || failure.is_bug() || self.options().circuit_breaker.is_none() {
+        let may_be_outage = match end {
+            TurnEnd::Transient | TurnEnd::TimedOut => true,
+            TurnEnd::Panicked => self.config.counts_panics() && !failure.is_lost_lease(),
+            _ => false,
+        };
+        if !may_be_outage || failure.is_bug() || self.options().circuit_breaker.is_none() {
             return Blame::Record;
         }
         self.update(|state, effects| state.blame(running, failure, error, now, effects))

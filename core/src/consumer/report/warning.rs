@@ -12,8 +12,8 @@ use crate::types::{GroupKey, Offset, Partition, PartitionId};
 /// `partition`, `offset`, `group`, `tenant` and `attempts` where they apply.
 /// It also has `log` if the subscription reads several logs.
 ///
-/// `KeepsFailing`, `KeepsWaiting`, `CircuitOpened`, `Overloaded`, `GroupHot`, `IsolationFull`, `TurnSlow`, `DeliveryDropped`, `EndWaits`, isolations
-/// and rejoins are each logged at most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
+/// `KeepsFailing`, `KeepsWaiting`, `CircuitOpened`, `Overloaded`, `GroupHot`, `IsolationFull`, `TurnSlow`, `DeliveryDropped`, `EndWaits`, isolations,
+/// rejoins, and `Failed` for a record that goes to a dead-letter or park log, are each logged at most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
 /// `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

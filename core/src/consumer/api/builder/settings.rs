@@ -50,7 +50,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `retry_max` | 30 s | The longest backoff | A slow recovery after long failures (lower it) |
 /// | `circuit_breaker` | `false` | Whether an outage stops spending attempts. The next three keys also turn it on, unless this is `false` | Outages that send every key to the policy |
 /// | `circuit_breaker_min_groups` | 10 | How many failing keys open the breaker | Bad records that look like an outage (raise it) |
-/// | `circuit_breaker_probe_every` | 200 ms | The interval between probes while it is open | Probes that burden a dependency (raise it) |
+/// | `circuit_breaker_probe_every` | 200 ms | The interval between probes while it is open. Setting it turns off the search for healthy keys | Probes that burden a dependency (raise it) |
 /// | `circuit_breaker_give_up_after` | Never | The length of an outage after which the policy takes the waiting records | A tenant that stays down and holds back retention |
 /// | `tenant_weight` | 1 | A tenant's share of the workers while all are busy | Tenants of different importance |
 /// | `tenant_concurrency` | 15/16 of `concurrency` | The most turns of one tenant at once | Tenants whose turns hang |
@@ -193,7 +193,7 @@ impl ConsumerBuilder {
         if let Some(is_on) = circuit_breaker.or_else(|| is_tuned.then_some(true)) {
             let mut breaker = self.options.circuit_breaker.take().unwrap_or_default();
             breaker.min_groups = min_groups.unwrap_or(breaker.min_groups);
-            breaker.probe_every = probe_every.unwrap_or(breaker.probe_every);
+            breaker = probe_every.map_or(breaker, |interval| breaker.probe_every(interval));
             breaker.give_up_after = give_up_after.or(breaker.give_up_after);
             self = self.with(is_on.then_some(breaker), Self::circuit_breaker);
         }

@@ -225,8 +225,12 @@ mod tests {
     use super::*;
     use crate::consumer::state::fixtures::turn;
 
-    const CONFIG: CircuitBreaker =
-        CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1), give_up_after: None };
+    const CONFIG: CircuitBreaker = CircuitBreaker {
+        min_groups: 3,
+        probe_every: Duration::from_secs(1),
+        is_paced: false,
+        give_up_after: None,
+    };
 
     fn fail(breaker: &mut Breaker, is_down: bool, tenant: Option<u32>, now: Instant) {
         let failure = CircuitFailure { is_down, is_first: true, ..CircuitFailure::default() };

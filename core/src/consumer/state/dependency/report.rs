@@ -1,18 +1,21 @@
 //! Describes the state and the limit for the status.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::condition::State;
 use super::limit::Pushback;
-use super::{Dependency, RECENT};
+use super::{Caller, Dependency, RECENT};
 use crate::runtime::later;
 use crate::types::GroupKey;
 use crate::wording;
 
+/// Keys still finish if a turn has succeeded within this time.
+const FINISHED_WITHIN: Duration = Duration::from_secs(10);
+
 impl Dependency {
     /// The latest error, if records wait because the service is down for the whole consumer.
     pub(in crate::consumer::state) fn outage(&self) -> Option<&str> {
-        (self.is_down(None) && self.has_failures()).then_some(&self.consumer.error)
+        (self.is_down(None) && self.has_failures()).then(|| self.consumer.errors.last())
     }
 
     /// What holds back the consumer, and up to `count` tenants. Takes time linear in the tenants.
@@ -54,14 +57,31 @@ impl Dependency {
             }
         };
         if let Some(state) = state.filter(|_| is_recent && caller.failing > 0) {
-            parts.push(format!(
-                "the service is {state} (failing keys: {}; last error: {})",
-                caller.failing, caller.error
-            ));
+            let (failing, errors) = (caller.failing, &caller.errors);
+            parts.push(match caller.still_finishes(now) {
+                true => format!(
+                    "the service is {state}; other keys still finish, so the failing records may be bad (failing \
+                     keys: {failing}; most frequent error: {})",
+                    errors.most_frequent()
+                ),
+                false => format!(
+                    "the service is {state} (failing keys: {failing}; last error: {})",
+                    errors.last()
+                ),
+            });
         }
         let owner = tenant
             .map(|name| format!("tenant \"{}\": ", wording::tenant(name)))
             .unwrap_or_default();
         (!parts.is_empty()).then(|| owner + &parts.join("; "))
+    }
+}
+
+impl Caller {
+    /// Whether a turn that started during the present incident has just succeeded.
+    fn still_finishes(&self, now: Instant) -> bool {
+        self.limit.newest_success().is_some_and(|(start, took)| {
+            Some(start) >= self.failing_since && now < later(start, took + FINISHED_WITHIN)
+        })
     }
 }
