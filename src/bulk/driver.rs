@@ -253,7 +253,9 @@ impl Driver {
     fn leave(&self, ticket: Ticket) {
         let mut dropped = None;
         // The call may end and the next one start while the state is not locked.
-        while let Some(call) = self.update(|state| state.leave(ticket, dropped.as_ref())) {
+        while let Some(call) =
+            self.update(|state| state.leave(ticket, dropped.as_ref(), &*self.clock))
+        {
             // Under the lock, because other turns that leave must wait for the destructors too.
             let mut future = lock(&call);
             // The turn must leave the queue even if one of those panics.
@@ -266,7 +268,12 @@ impl Driver {
 
 impl State {
     /// Does nothing but return the turn's call, if it has another than the `dropped` one.
-    fn leave(&mut self, ticket: Ticket, dropped: Option<&Call>) -> Option<Call> {
+    fn leave(
+        &mut self,
+        ticket: Ticket,
+        dropped: Option<&Call>,
+        clock: &dyn Runtime,
+    ) -> Option<Call> {
         if let Some(part) = self.queue.part_of(ticket)
             && let Some(call) = self.calls.get(&part)
         {
@@ -276,7 +283,7 @@ impl State {
             self.calls.remove(&part);
         }
         self.wakers[ticket.0] = None;
-        self.queue.leave(ticket);
+        self.queue.leave(ticket, || clock.now());
         None
     }
 }

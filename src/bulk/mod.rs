@@ -55,7 +55,7 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 /// [`Failure::unavailable`](crate::Failure::unavailable) and a requested delay apply to all turns of the call at once.
 ///
 /// With a timeout, the first calls have eight turns. They grow as calls succeed, so that a backlog does not overload a
-/// slow sink.
+/// slow sink. A [`window`](Self::window) starts with few calls instead of small ones.
 ///
 /// # Concurrency
 /// The consumer's [`concurrency`](crate::ConsumerBuilder::concurrency) counts turns, and defaults to eight full bulks.
@@ -104,8 +104,11 @@ impl Bulk {
     /// partition. A shutdown or a handoff leaves the open window to the next owner. Retries and redrives wait for no
     /// window.
     ///
-    /// Tenants, [`bytes_max`](Self::bytes_max) and the small first calls under a timeout can divide a window into
-    /// several calls.
+    /// With a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), each tenant has one call at a time at first, and
+    /// each success doubles that. The first timeout limits the size of calls instead: to eight records if no call has
+    /// succeeded yet. They grow again as calls succeed.
+    ///
+    /// That limit, tenants and [`bytes_max`](Self::bytes_max) can divide a window into several calls.
     pub fn window(records_max: usize, time: Duration) -> Self {
         let mut bulk = Self::new(records_max).linger(WINDOW_LINGER);
         (bulk.window, bulk.limits.counts_records) = (Some(time), true);

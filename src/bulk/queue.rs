@@ -158,7 +158,7 @@ impl Queue {
             calls: 0,
             histories,
             delays: 0,
-            ramp: Ramp::new(limits.turns_max, limits.timeout),
+            ramp: Ramp::new(limits),
             small_bulks,
             drained_at: None,
             woken,
@@ -276,7 +276,8 @@ impl Queue {
     }
 
     /// Returns the turns for the call. `may_begin` gets them and the end of their linger. If it refuses any, those go
-    /// back to the consumer, and the others start with a later step.
+    /// back to the consumer, and the others start with a later step. So does a window's turn that the ramp no longer
+    /// allows, which is cut when it joins again.
     pub(super) fn start(
         &mut self,
         id: PartId,
@@ -285,7 +286,10 @@ impl Queue {
     ) -> Option<Vec<Turn>> {
         let part = &self.parts[id.0];
         let turns = Vec::from_iter(part.sent().iter().map(|it| self.turn(*it).clone()));
-        let allowed = may_begin(&turns, part.due);
+        // `grant_next` has left such a turn alone in its part.
+        let is_too_large = turns.len() == 1
+            && self.size(part.sent()) > self.records_max(part.lane.tenant.as_ref());
+        let allowed = if is_too_large { vec![false] } else { may_begin(&turns, part.due) };
         let refused =
             Vec::from_iter(part.tickets.iter().zip(allowed).filter(|it| !it.1).map(|it| *it.0));
         if refused.is_empty() {
@@ -310,6 +314,7 @@ impl Queue {
         match &results {
             Ok(each) if each.iter().any(Result::is_ok) => self.ramp.succeeded(call, now),
             Err(failure) if failure.postpones_tenant() => self.ramp.refused(call, now),
+            Err(failure) if failure.is_timeout() => self.ramp.timed_out(),
             _ => {}
         }
         let mut unreported = None;
@@ -333,12 +338,13 @@ impl Queue {
     }
 
     /// The consumer has dropped the turn. Its call must have been dropped, and is repeated with the other turns.
-    pub(super) fn leave(&mut self, ticket: Ticket) {
+    pub(super) fn leave(&mut self, ticket: Ticket, now: impl Fn() -> Instant) {
         if let Some(id) = self.part_of(ticket) {
             let part = &mut self.parts[id.0];
             if part.stage == Stage::Running && part.sent() == [ticket] {
                 // This is also how the consumer ends a single turn at its timeout or after a panic.
                 let at = part.called_at;
+                self.ramp.dropped(now().saturating_duration_since(at));
                 self.finish(id, Err(Failure::transient("dropped")), at);
             } else {
                 part.tickets.retain(|it| *it != ticket);
@@ -600,7 +606,7 @@ impl Queue {
         {
             let calls = self.lane(&key).calls;
             let places = if key.kind == LaneKind::Split { 2 * per_lane } else { per_lane };
-            if calls == 0 || calls < places && self.calls < shared {
+            if calls == 0 || calls < places.min(self.ramp.calls_max()) && self.calls < shared {
                 self.grant_next(&key);
                 passed = 0;
             } else {

@@ -415,6 +415,11 @@ impl Site {
         self.builder().on_exhausted(Policy::park(self.parked.clone()))
     }
 
+    /// The settings of `subscribe_for_production`.
+    fn production(&self) -> ConsumerBuilder {
+        self.builder().for_production(self.parked.clone())
+    }
+
     /// The second failure that counts stops the consumer.
     fn strict(&self) -> ConsumerBuilder {
         self.builder()

@@ -124,6 +124,24 @@ fn a_timeout_makes_ten_parts_and_a_success_ends_that() {
 }
 
 #[test]
+fn a_window_has_one_full_call_until_it_succeeds_and_small_calls_after_a_timeout() {
+    let mut rig = Rig::new();
+    let limits = Limits { counts_records: true, timeout: Some(SECOND), ..rig.queue.limits };
+    let (mut queue, now) = (Queue::new(limits, 160), Instant::now());
+    let tickets = Vec::from_iter((0..160).map(|key| queue.join(turn(key, 0), None, 0, || now)));
+    let Step::Start(first) = queue.step(tickets[0], || now) else { panic!("it has a place") };
+    assert_eq!(queue.calls, 1);
+    queue.start(first, now, |turns, _| vec![true; turns.len()]);
+    queue.finish(first, Ok((0..20).map(|_| Ok(())).collect()), now);
+    assert_eq!(queue.calls, 2);
+
+    rig.queue = Queue::new(limits, 160);
+    assert_eq!(rig.round(|_| Some(Failure::transient("slow").timed_out())), [20]);
+    rig.keys = (20..40).collect();
+    assert_eq!(rig.round(|_| None)[0], 8);
+}
+
+#[test]
 fn a_bulk_that_crashes_the_sink_twice_is_split_without_a_probe() {
     let crashes = |keys: &[u64]| match keys.len() {
         1 => Some(Failure::unavailable("refused")),

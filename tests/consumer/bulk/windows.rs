@@ -8,6 +8,8 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
+/// The `turn_timeout` of the production settings.
+const TIMEOUT: Duration = Duration::from_secs(25);
 /// What a call waits for further turns.
 const GATHER: Duration = Duration::from_millis(20);
 
@@ -49,6 +51,74 @@ fn a_backlog_of_few_keys_takes_one_call_for_each_window() {
         assert!(site.lengths().iter().all(|it| *it <= 10_000), "{:?}", site.records());
         assert!(site.world.elapsed() < SECOND, "the last window ends with the log");
         site.assert_done(21_000);
+    }
+}
+
+#[test]
+fn a_timeout_that_no_call_reaches_keeps_windows_whole() {
+    for per_call in [CALL, 2 * SECOND, 20 * SECOND] {
+        let site = Site::new(22, 21_000);
+        site.to_end(Bulk::window(10_000, 3 * SECOND), site.production(), move |_| Ok(per_call));
+        println!("{} calls of {per_call:?} in {:?}", site.calls().len(), site.world.elapsed());
+        assert!(site.calls().len() <= 5, "{:?}", site.records());
+        site.assert_done(21_000);
+    }
+}
+
+#[test]
+fn one_full_call_runs_at_first_and_twice_as_many_after_each_success() {
+    let site = Site::new(11_000, 11_000);
+    site.to_end(Bulk::window(1000, 3 * SECOND), site.production(), |_| Ok(SECOND));
+    let started = |second| site.calls().iter().filter(|it| it.at.as_secs() == second).count();
+    assert_eq!(([0, 1, 2].map(started), site.lengths()), ([1, 2, 8], vec![1000; 11]));
+}
+
+#[test]
+fn a_hung_key_in_the_first_call_delays_other_keys_by_at_most_two_timeouts() {
+    // Key 11 shares its next call with two keys. Key 0 takes the one place that the overload limit leaves.
+    for (hung, is_alone, keys_done) in [(0, true, 21), (11, false, 19), (0, false, 0)] {
+        let site = Site::new(1, usize::from(is_alone));
+        let world = site.world.clone();
+        let sink = move |call: &Call| {
+            Ok(if call.has(hung) && world.elapsed() < 2 * MINUTE { HOUR } else { CALL })
+        };
+        site.during(Bulk::window(10_000, 3 * SECOND), site.production(), sink, async |_| {
+            site.world.sleep(2 * SECOND).await;
+            fill(site.log.clone(), round_robin(22, 22 * 450).skip(usize::from(is_alone))).await;
+            site.world.sleep(TIMEOUT + 5 * SECOND).await;
+            assert!(site.ledger.done() >= keys_done * 450, "{hung} {:?}", site.records());
+            site.world.sleep(TIMEOUT).await;
+            println!("{} calls beside hung key {hung}", site.calls().len());
+            assert_eq!(site.ledger.done(), 21 * 450, "{hung} {is_alone} {:?}", site.records());
+            site.world.sleep(5 * MINUTE).await;
+        });
+        site.assert_done(22 * 450);
+    }
+}
+
+#[test]
+fn a_sink_that_is_too_slow_for_a_window_gets_small_calls_after_a_timeout() {
+    // Each key's records are adjacent, so that large turns wait behind the first call.
+    for (keys, per_key) in [(1, 5000), (5, 1000), (20, 250), (5000, 1)] {
+        let (site, busy_until) = (Site::new(1, 0), Mutex::new(Duration::ZERO));
+        let records = (0..keys).flat_map(|key| {
+            (0..per_key).map(move |number: usize| (format!("g{key}"), number.to_string()))
+        });
+        site.world.block_on(fill(site.log.clone(), records));
+        // It has one worker, and goes on with a call that was dropped. A full call takes 40 s.
+        let sink = move |call: &Call| {
+            let mut until = busy_until.lock().unwrap();
+            *until = call.at.max(*until) + ms(40) * call.records as u32;
+            Ok(*until - call.at)
+        };
+        let summary = site.to_end(Bulk::window(1000, 3 * SECOND), site.production(), sink);
+        println!("{keys} keys: {} calls in {:?}", site.calls().len(), site.world.elapsed());
+        let next = site.calls().into_iter().find(|it| it.at > TIMEOUT).unwrap();
+        assert!(next.records <= 50, "{:?}", site.records());
+        // The records need 200 s.
+        assert!(site.world.elapsed() <= 6 * MINUTE, "{:?}", site.records());
+        assert_eq!(summary.records_parked, 0);
+        site.assert_done(5000);
     }
 }
 
@@ -199,7 +269,7 @@ fn the_search_for_a_bad_record_waits_for_no_window() {
 }
 
 #[test]
-fn turns_are_cut_to_the_limit_in_bytes_to_the_first_calls_and_to_a_quota() {
+fn turns_are_cut_to_the_limit_in_bytes_to_the_calls_after_a_timeout_and_to_a_quota() {
     let bulk = || Bulk::window(1000, HOUR);
     let site = Site::new(2, 1000);
     let summary =
@@ -213,8 +283,11 @@ fn turns_are_cut_to_the_limit_in_bytes_to_the_first_calls_and_to_a_quota() {
     site.assert_done(1000);
 
     let site = Site::new(2, 5000);
-    site.to_end(bulk(), site.builder().turn_timeout(25 * SECOND), |_| Ok(CALL));
-    assert_eq!((site.lengths()[0], site.lengths().into_iter().max()), (8, Some(1000)));
+    site.to_end(bulk(), site.builder().turn_timeout(TIMEOUT), |call| {
+        Ok(if call.at < TIMEOUT { HOUR } else { CALL })
+    });
+    let after_timeout = site.lengths().split_off(1);
+    assert_eq!((after_timeout[0], after_timeout.into_iter().max()), (8, Some(1000)));
     site.assert_done(5000);
 
     let site = Site::new(1, 1000);
