@@ -47,6 +47,19 @@ struct State {
     warned_at: Option<Instant>,
     /// The bulks in a row that have lingered while a backlog waited behind their turns. `None` once that is reported.
     idle_lingers: Option<usize>,
+    /// The last linger that has ended, until a call succeeds. So it counts once, however many calls it takes.
+    last_linger: Option<Linger>,
+}
+
+/// What a linger has yielded.
+enum Linger {
+    /// Many records, or all that there were.
+    Useful,
+    Idle {
+        turns: usize,
+        records: usize,
+        waiting: u64,
+    },
 }
 
 pub(super) struct Joined {
@@ -81,6 +94,7 @@ impl Driver {
                 calls: HashMap::new(),
                 warned_at: None,
                 idle_lingers: (limits.linger > LINGER && !limits.counts_records).then_some(0),
+                last_linger: None,
             }),
             consumer,
             limits,
@@ -103,9 +117,10 @@ impl Driver {
             state.wakers.resize(state.wakers.len().max(ticket.0 + 1), None);
             (ticket, state.queue.take_small_bulks())
         });
-        if let Some(turns) = small_bulks {
+        if let Some(size) = small_bulks {
+            let unit = if self.limits.counts_records { "records" } else { "keys" };
             extension.warn_bulk_limited(format!(
-                "{} limits calls to about {turns} keys; raise it if your service takes larger calls, or raise the \
+                "{} limits calls to about {size} {unit}; raise it if your service takes larger calls, or raise the \
                  concurrency for more calls at once",
                 self.bytes_setting
             ));
@@ -133,23 +148,42 @@ impl Driver {
         self.update(|state| state.queue.end_lingers(self.clock.now()));
     }
 
-    /// Warns once if a long linger keeps a backlog of few keys waiting.
-    fn check_linger(&self, turns: usize) {
+    /// Notes what a linger has yielded. It counts all turns in the queue, because the ramp or tenants may spread them
+    /// over several calls, and their records, because a `batch` gives a few keys a large bulk.
+    fn note_linger(&self) {
         if lock(&self.state).idle_lingers.is_none() {
             return;
         }
-        let Limits { turns_max, linger, .. } = self.limits;
-        let load = self.consumer.load();
-        let is_idle = load.groups < turns_max / 2 && load.held.records >= turns_max as u64;
+        let (full, load) = (self.limits.turns_max, self.consumer.load());
         let mut state = lock(&self.state);
-        state.idle_lingers = state.idle_lingers.map(|count| if is_idle { count + 1 } else { 0 });
+        let mut linger = Linger::Useful;
+        if load.groups < full / 2 && load.held.records >= full as u64 {
+            let turns = state.queue.turn_lengths().count();
+            let records = state.queue.turn_lengths().sum();
+            if records < full / 2 {
+                linger =
+                    Linger::Idle { turns, records, waiting: load.held.records - records as u64 };
+            }
+        }
+        state.last_linger = Some(linger);
+    }
+
+    /// After a success, warns once if a long linger keeps a backlog of few keys waiting.
+    fn check_linger(&self) {
+        let mut state = lock(&self.state);
+        let Some(last) = state.last_linger.take() else { return };
+        let Linger::Idle { turns, records, waiting } = last else {
+            state.idle_lingers = state.idle_lingers.map(|_| 0);
+            return;
+        };
+        state.idle_lingers = state.idle_lingers.map(|count| count + 1);
         let is_due = state.idle_lingers.take_if(|count| *count >= IDLE_LINGERS_MAX).is_some();
         drop(state);
         if is_due {
             self.consumer.extension().warn_bulk_limited(format!(
-                "a bulk has one turn of each key, so each linger of {linger:?} yields {turns} turns while {} records \
-                 wait; shorten the linger, or in Rust use `Bulk::window`",
-                load.held.records
+                "a bulk has one turn of each key, so each linger of {:?} yields {turns} turns with {records} records \
+                 while {waiting} records wait; shorten the linger, or in Rust use `Bulk::window`",
+                self.limits.linger
             ));
         }
     }
@@ -228,7 +262,7 @@ impl Driver {
         // Without a future, another turn is leaving, and will wake the part's leader.
         let results = ready!(future.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(cx)));
         *future = None;
-        let turns = results.as_ref().map_or(0, Vec::len);
+        let has_succeeded = results.is_ok();
         // The call is still locked, so no turn of the part can leave.
         let unreported = self.update(|state| {
             state.calls.remove(&part);
@@ -243,8 +277,8 @@ impl Driver {
         if let Some(error) = unreported {
             self.consumer.extension().warn_bulk_failed(error);
         }
-        if turns > 0 {
-            self.check_linger(turns);
+        if has_succeeded {
+            self.check_linger();
         }
         Poll::Ready(())
     }
@@ -301,7 +335,9 @@ impl Future for Joined {
                     ready!(linger.get_or_insert_with(|| driver.clock.timer()).poll_at(until, cx));
                 }
                 Action::Poll(part, call) => {
-                    *linger = None;
+                    if linger.take().is_some() {
+                        driver.note_linger();
+                    }
                     ready!(driver.poll_call(part, &call, cx));
                 }
                 Action::Return(result) => {

@@ -85,7 +85,8 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct SmallBulks {
     count: usize,
-    turns: usize,
+    /// The sum of their turns, or for a window of their records.
+    size: usize,
     is_reported: bool,
 }
 
@@ -368,7 +369,15 @@ impl Queue {
         if small.count < SMALL_BULKS_MAX || std::mem::replace(&mut small.is_reported, true) {
             return None;
         }
-        Some(small.turns / small.count)
+        Some(small.size / small.count)
+    }
+
+    /// The number of records in each turn that waits for a call or is in one.
+    pub(super) fn turn_lengths(&self) -> impl Iterator<Item = usize> {
+        self.entries.iter().filter_map(|(_, entry)| match entry {
+            Entry::In(_, turn) => Some(turn.records().len()),
+            Entry::Ended(_) => None,
+        })
     }
 
     /// The turns whose step has changed.
@@ -383,7 +392,7 @@ impl Queue {
         turn
     }
 
-    /// What these turns count for the ramp.
+    /// What these turns count for the ramp and for `turns_max`.
     fn size(&self, tickets: &[Ticket]) -> usize {
         match self.limits.counts_records {
             true => tickets.iter().map(|it| self.turn(*it).records().len()).sum(),
@@ -512,11 +521,11 @@ impl Queue {
     }
 
     fn close_for_bytes(&mut self, id: PartId) {
-        let turns = self.parts[id.0].tickets.len();
+        let size = self.size(&self.parts[id.0].tickets);
         // With so many turns, the user means the bytes to be the only limit.
-        if turns < self.limits.turns_max / 2 && self.limits.turns_max < super::CONCURRENCY_MAX {
+        if size < self.limits.turns_max / 2 && self.limits.turns_max < super::CONCURRENCY_MAX {
             self.small_bulks.count += 1;
-            self.small_bulks.turns += turns;
+            self.small_bulks.size += size;
         }
         self.close(id);
     }

@@ -321,6 +321,30 @@ fn a_long_linger_beside_a_backlog_of_few_keys_names_the_window() {
 }
 
 #[test]
+fn a_long_linger_is_reported_only_if_it_yields_few_records() {
+    for (batch, warnings) in [(1000, 0), (500, 0), (250, 0), (10, 1), (1, 1)] {
+        let site = Site::new(22, 21_000);
+        let script = async |_: &Handle| site.world.sleep(MINUTE).await;
+        let builder = site.production().batch(batch, CALL);
+        site.during(Bulk::new(10_000).linger(3 * SECOND), builder, |_| Ok(CALL), script);
+        println!("batches of {batch}: {:?}", site.lengths());
+        assert_logged(warnings, &["bulk_limited"]);
+        assert_logged(warnings, &["bulk_limited", "yields 22 turns"]);
+    }
+}
+
+#[test]
+fn the_limit_in_bytes_is_reported_only_if_it_leaves_a_window_few_records() {
+    for (records_max, warnings) in [(900, 0), (100, 1)] {
+        let site = Site::new(22, 21_000);
+        let bulk = Bulk::window(1000, SECOND).bytes_max(records_max, |turn| turn.records().len());
+        site.to_end(bulk, site.production(), |_| Ok(CALL));
+        assert_logged(warnings, &["bulk_limited"]);
+        assert_logged(warnings, &["`bytes_max` limits calls to about", " records;"]);
+    }
+}
+
+#[test]
 fn a_loop_that_collects_deliveries_learns_of_a_drain() {
     let site = Site::new(200, 200);
     let mut deliveries = site.builder().stream().unwrap();
