@@ -141,6 +141,8 @@ fn a_turn_is_cancelled_before_the_lease_ends_and_spends_no_attempt() {
         site.run(site.builder(30, hangs), async |handle| {
             site.world.sleep(secs(15)).await;
             assert!(handle.health().problems.contains(&HealthProblem::SessionLost));
+            let explained = handle.explain_group("a").await.unwrap()[0].to_string();
+            assert!(explained.contains("could not renew its lease"), "{explained}");
             assert_eq!((handle.counts().turns_open, handle.counts().turns_cancelled), (0, 1));
         });
         site.assert_cancelled_once();

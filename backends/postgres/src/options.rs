@@ -65,12 +65,16 @@ impl PostgresLog {
     ///
     /// Logs whose URLs differ only in `log` share at most six connections, of which one renews leases and one waits for
     /// records. To change that number, add `max_connections` (at least 3) to the URL of the log that is opened first.
+    /// The parameter `lease_seconds` sets the [`lease`](PostgresOptions::lease).
     ///
     /// # Errors
     /// Those of `open`, and [`Config`](ErrorKind::Config) for a malformed URL. No error repeats the URL.
     pub fn connect(url: &str) -> PostgresOptions {
-        let target = url::parse(url).map(|(options, name)| (Source::Url(Box::new(options)), name));
-        PostgresOptions::new(target)
+        let parsed = url::parse(url);
+        let lease = parsed.as_ref().ok().and_then(|(database, _)| database.lease);
+        let target = parsed.map(|(database, name)| (Source::Url(Box::new(database)), name));
+        let options = PostgresOptions::new(target);
+        PostgresOptions { lease: lease.unwrap_or(options.lease), ..options }
     }
 
     /// Opens another log on this one's pool, from any executor.

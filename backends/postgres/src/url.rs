@@ -52,6 +52,8 @@ pub(crate) struct Database {
     url: String,
     /// `max_connections` minus the [`DEDICATED`] connections, if the URL sets it.
     pool_size: Option<u32>,
+    /// `lease_seconds`, if the URL sets it.
+    pub(crate) lease: Option<Duration>,
 }
 
 /// Splits a URL into the connection and the log's name. No error repeats any of it, because it may have a password.
@@ -80,7 +82,7 @@ pub(crate) fn parse_database(text: &str) -> Result<(Database, Option<String>), E
     }
     // sqlx would log the values of the parameters that it does not know.
     url.set_query(None);
-    let (mut follows_password, mut pool_size) = (false, None);
+    let (mut follows_password, mut pool_size, mut lease) = (false, None, None);
     for (name, value) in &others {
         if PARAMETERS.contains(&&**name)
             || TLS_PARAMETERS.contains(&&**name)
@@ -89,6 +91,8 @@ pub(crate) fn parse_database(text: &str) -> Result<(Database, Option<String>), E
             url.query_pairs_mut().append_pair(name, value);
         } else if name == "max_connections" {
             pool_size = Some(parse_pool_size(value)?);
+        } else if name == "lease_seconds" {
+            lease = Some(parse_lease(value)?);
         } else if follows_password {
             // It may be the rest of a password that was not encoded.
             warn_of_parameter("after `password`".to_owned());
@@ -98,7 +102,7 @@ pub(crate) fn parse_database(text: &str) -> Result<(Database, Option<String>), E
         follows_password |= name == "password";
     }
     let options = url.as_str().parse().map_err(|_| malformed())?;
-    Ok((Database { options, url: url.into(), pool_size }, names.pop().map(|(_, name)| name)))
+    Ok((Database { options, url: url.into(), pool_size, lease }, names.pop().map(|(_, name)| name)))
 }
 
 fn parse_pool_size(max_connections: &str) -> Result<u32, Error> {
@@ -107,6 +111,14 @@ fn parse_pool_size(max_connections: &str) -> Result<u32, Error> {
         _ => Err(Error::new(ErrorKind::Config, OPERATION).with_hint(
             "set `max_connections` in the URL to a number from 3 to 1000; leases and the wait for records take one each",
         )),
+    }
+}
+
+fn parse_lease(seconds: &str) -> Result<Duration, Error> {
+    match seconds.parse() {
+        Ok(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
+        _ => Err(Error::new(ErrorKind::Config, OPERATION)
+            .with_hint("set `lease_seconds` in the URL to a whole number from 1 to 86400")),
     }
 }
 

@@ -19,7 +19,7 @@ const JOINS: [i16; 2] = [Api::JoinGroup as i16, Api::SyncGroup as i16];
 pub(crate) struct Contact {
     /// When the last accepted heartbeat was sent, on `clock::now`; zero if there was none.
     pub(crate) renewed: Duration,
-    /// A `JoinGroup` or `SyncGroup` awaits its response. The member sends no heartbeat meanwhile.
+    /// The member has sent a `JoinGroup`, and no `SyncGroup` was answered since. It sends no heartbeat meanwhile.
     pub(crate) is_joining: bool,
 }
 
@@ -69,7 +69,8 @@ impl Heartbeats {
     pub(super) fn ended(&self, api_key: i16, is_answered: bool) {
         if JOINS.contains(&api_key) {
             let mut state = lock(&self.0);
-            state.contact.is_joining = false;
+            // After a broken connection, librdkafka joins again.
+            state.contact.is_joining &= !is_answered || api_key != Api::SyncGroup as i16;
             state.join_socket = None;
         }
         if RENEWALS.contains(&api_key) {
@@ -119,13 +120,17 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_joining_until_its_request_ends() {
+    fn a_member_is_joining_until_it_gets_its_assignment() {
         let heartbeats = Heartbeats::default();
         heartbeats.sent(Api::Heartbeat as i16, || None, S(1));
         heartbeats.sent(Api::JoinGroup as i16, || None, S(2));
         heartbeats.ended(Api::Heartbeat as i16, true);
         assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
         heartbeats.ended(Api::JoinGroup as i16, false);
-        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: false });
+        exchange(&heartbeats, Api::JoinGroup as i16, 3, true);
+        exchange(&heartbeats, Api::SyncGroup as i16, 4, false);
+        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
+        exchange(&heartbeats, Api::SyncGroup as i16, 5, true);
+        assert_eq!(heartbeats.contact(), Contact { renewed: S(5), is_joining: false });
     }
 }

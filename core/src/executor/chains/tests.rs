@@ -208,7 +208,8 @@ fn a_back_off_delays_only_its_group() {
 #[test]
 fn the_records_that_the_last_owner_passed_over_queue_as_retries() {
     let mut bench = Bench::new(ChainsOptions::new());
-    let done = Ranges::from_iter([Offset::new(3)..Offset::new(4)]);
+    let mut done = Ranges::default();
+    done.push(Offset::new(3), Offset::new(4));
     bench.chains.assign(claim(0, 1), &Progress::with_done(Offset::ZERO, done), bench.now);
     bench.admit(claim(0, 1), &[(0, "a"), (1, "b"), (2, "c"), (3, "d"), (4, "new")]);
     let turns = [bench.run().unwrap(), bench.run().unwrap()];

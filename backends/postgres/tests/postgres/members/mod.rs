@@ -122,6 +122,23 @@ async fn renewals(pool: &PgPool, count: i64) -> Duration {
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
+async fn the_url_can_set_the_lease() {
+    let db = database().await;
+    let url = format!("{}?log=jobs&lease_seconds=", db.url);
+    for bad in ["0", "60s", "86401"] {
+        let error = PostgresLog::connect(&format!("{url}{bad}")).await.unwrap_err();
+        assert!(error.to_string().contains("lease_seconds"), "{error}");
+    }
+    let log = PostgresLog::connect(&format!("{url}60")).partitions(PARTITIONS as u32);
+    let member = Member::start(&log.await.unwrap());
+    member.owns(PARTITIONS).await;
+    let lease = "SELECT max(lease_ms) FROM procession_log_leases('{s}')";
+    assert_eq!(number(&db.pool, lease).await, 60_000);
+    member.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
 async fn an_idle_member_runs_under_ten_statements_a_second() {
     let db = database().await;
     let link = Link::to(&db.url).await;

@@ -103,7 +103,7 @@ pub enum GroupCondition {
     Unknown,
     /// It waits for a concurrency slot.
     ///
-    /// Remedy: If it waits for long, raise `concurrency` or add members.
+    /// Remedy: If it waits for long, and `explain` names no other cause, raise `concurrency` or add members.
     Ready,
     /// Its turn is running.
     ///

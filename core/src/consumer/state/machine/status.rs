@@ -49,12 +49,7 @@ impl State {
             ),
             (HealthProblem::Joining, !self.assignment.was_assigned()),
             (HealthProblem::Claiming, self.assignment.is_only_claiming()),
-            (
-                HealthProblem::SessionLost,
-                self.assignment.was_assigned()
-                    && self.seat.as_ref().is_some_and(|seat| !seat.live())
-                    && !(self.lifecycle.is_drained() && self.has_handovers()),
-            ),
+            (HealthProblem::SessionLost, self.is_session_lost()),
             (
                 HealthProblem::PartitionsUnread,
                 self.seat.as_ref().is_some_and(|seat| seat.has_unread_partitions()),
@@ -77,6 +72,17 @@ impl State {
             health.problems.push(HealthProblem::Stalled { cause });
         }
         health
+    }
+
+    fn is_session_lost(&self) -> bool {
+        self.assignment.was_assigned()
+            && self.seat.as_ref().is_some_and(|seat| !seat.live())
+            && !(self.lifecycle.is_drained() && self.has_handovers())
+    }
+
+    fn describe_lost_session(&self) -> Option<String> {
+        let text = "no turn starts, because this member could not renew its lease or session";
+        self.is_session_lost().then(|| text.to_owned())
     }
 
     /// The status without the ends of the partitions. `hottest` has the groups with the highest rates.
@@ -147,6 +153,7 @@ impl State {
             slowdowns: self
                 .describe_hang(SLOW_AFTER, now.0)
                 .into_iter()
+                .chain(self.describe_lost_session())
                 .chain(self.dependency.slowdowns(TOP_GROUPS, now.0))
                 .collect(),
             counters: self.summary(),
@@ -266,7 +273,9 @@ impl State {
         let letters = self.dead_letters.letters_of(scope);
         if status.head.is_some() || letters.as_ref().is_some_and(|it| it.is_redriving) {
             let slowdown = |tenant| self.dependency.slowdown(tenant, now);
-            status.slowdown = slowdown(status.tenant.as_ref()).or_else(|| slowdown(None));
+            status.slowdown = (self.describe_lost_session())
+                .or_else(|| slowdown(status.tenant.as_ref()))
+                .or_else(|| slowdown(None));
         }
         let Some(letters) = letters else { return status };
         status.dead_letters = letters.letters;

@@ -17,7 +17,7 @@ use crate::support::errors::is_no_response;
 const SESSION_PROPERTY: &str = "consumer.session.timeout.ms";
 const HEARTBEAT_PROPERTY: &str = "consumer.heartbeat.interval.ms";
 /// How often they are read, because an administrator can change them without a rebalance.
-const READ_SESSION_EVERY: Duration = Duration::from_secs(60);
+const READ_SESSION_EVERY: Duration = Duration::from_secs(10);
 /// The wait after a request for them has got no response.
 const READ_SESSION_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
