@@ -73,7 +73,7 @@ def test_a_member_loses_kafka_while_it_waits_for_a_rebalance(run, scope, fault, 
     group = new_group(run, "cooperative")
     draining, cut = two_members(group, "rust", load)
     turns = start_turns(group, cut, 3 * KAFKA_TURN_S)
-    start_turns(group, draining, 40)
+    start_turns(group, draining, KAFKA_TURN_S)
     start_rebalance(group)
     assert cut.proxy.is_joining()
     cut_off(group, cut, turns, fault, scope)
