@@ -42,9 +42,12 @@ fn a_backlog_is_parked_at_once_after_the_set_time_and_progress_moves_on() {
         site.run(giving_up(builder, Policy::park(parked.clone())), async |handle| {
             site.sleep(59_000).await;
             site.expect_quiet_is_prompt().await;
-            let calls = site.calls("noisy").started;
             assert_eq!(handle.counts().records_parked, 0);
-            site.sleep(6_000).await;
+            // Until it gives up, the breaker tries the waiting keys at the tenant's rate.
+            site.sleep(2_000).await;
+            let calls = site.calls("noisy").started;
+            assert!(calls <= 62 * 20, "{calls}");
+            site.sleep(4_000).await;
             site.expect_quiet_is_prompt().await;
             site.sleep(200).await;
             assert_eq!(handle.counts().records_parked, 12_000, "{bytes_max} bytes");

@@ -49,25 +49,30 @@ impl Dependency {
             };
             parts.push(format!("the concurrency is lowered to {turns}, because {cause}"));
         }
+        let still_finishes = caller.still_finishes(now);
         let state = match self.state(tenant) {
             State::Up => None,
-            State::Degraded => Some("degraded, so records get up to 15 minutes of extra retries"),
-            State::Down => {
-                Some("down, so the circuit breaker holds records until a probe succeeds")
+            State::Degraded => {
+                Some("the service is degraded, so records get up to 15 minutes of extra retries")
             }
+            State::Down if still_finishes => {
+                Some("many records fail, so the circuit breaker holds their retries")
+            }
+            State::Down => Some(
+                "the service is down, so the circuit breaker holds records until a probe succeeds",
+            ),
         };
         if let Some(state) = state.filter(|_| is_recent && caller.failing > 0) {
             let (failing, errors) = (caller.failing, &caller.errors);
-            parts.push(match caller.still_finishes(now) {
+            parts.push(match still_finishes {
                 true => format!(
-                    "the service is {state}; other keys still finish, so the failing records may be bad (failing \
+                    "{state}; other keys still finish, so the failing records may be bad (failing \
                      keys: {failing}; most frequent error: {})",
                     errors.most_frequent()
                 ),
-                false => format!(
-                    "the service is {state} (failing keys: {failing}; last error: {})",
-                    errors.last()
-                ),
+                false => {
+                    format!("{state} (failing keys: {failing}; last error: {})", errors.last())
+                }
             });
         }
         let owner = tenant
