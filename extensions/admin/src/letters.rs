@@ -97,7 +97,7 @@ pub fn newest_errors(mut entries: Vec<&GroupLetters>) -> Value {
 }
 
 /// The words of an error, without those that contain a digit. A status code, as in "answered 422", is kept.
-fn without_ids(error: &str) -> Vec<&str> {
+pub fn without_ids(error: &str) -> Vec<&str> {
     let mut before = "";
     let words = error.split([' ', '"', ',']).filter(|word| {
         let previous = std::mem::replace(&mut before, word).trim_end_matches(':');

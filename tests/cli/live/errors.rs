@@ -99,3 +99,16 @@ fn the_status_counts_retrying_keys_and_names_their_most_frequent_error() {
     let line = "retrying: 53 keys; the error of 9 of the last 10: transient failure: answered 500";
     assert_eq!(status.lines().nth(1), Some(line), "{status}");
 }
+
+#[test]
+fn the_status_counts_errors_that_differ_only_in_an_id_as_one() {
+    let (folder, log) = with_records(&[]);
+    let replica = Replica::start(&log, "web-1");
+    send(&log, "a", 1, "status 500 for order 17");
+    send(&log, "b", 1, "status 500 for order 18");
+    send(&log, "c", 1, "status 501 for order 19");
+    wait_until(|| block_on(replica.handle.status()).groups.retrying == 3);
+    let status = folder.ok(&replica.admin("status"));
+    let line = "the error of 2 of the last 3: transient failure: answered 500 for order 1";
+    assert!(status.contains(line), "{status}");
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use procession::HealthProblem;
+use procession::admin::without_ids;
 use serde_json::Value;
 
 use super::answer::{age, items, key_name, logs, tenant_name, text, words};
@@ -121,16 +122,16 @@ fn summary(view: &Value) -> String {
 
 /// The number of retrying keys, and the most frequent error among those that failed last.
 fn retrying(view: &Value) -> Option<String> {
-    let errors = Vec::from_iter(items(&view["retrying"]).iter().map(|it| &it["last_error"]));
-    let times = |error: &Value| errors.iter().filter(|it| **it == error).count();
+    let errors = Vec::from_iter(items(&view["retrying"]).iter().map(|it| text(&it["last_error"])));
+    let times =
+        |error: &str| errors.iter().filter(|it| without_ids(it) == without_ids(error)).count();
     // Among equals, the last one is the maximum.
     let error = errors.iter().rev().max_by_key(|it| times(it))?;
     Some(format!(
-        "retrying: {}; the error of {} of the last {}: {}",
+        "retrying: {}; the error of {} of the last {}: {error}",
         count(view["groups"]["retrying"].as_u64()?, "key"),
         times(error),
         errors.len(),
-        text(error)
     ))
 }
 
