@@ -10,10 +10,11 @@ from typing import Literal
 # Kafka's API keys.
 OFFSET_COMMIT, OFFSET_FETCH, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, DESCRIBE_GROUPS = 8, 9, 11, 12, 13, 14, 15
 CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE = 68, 69
-MEMBERSHIP = {JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CONSUMER_GROUP_HEARTBEAT}
+# A commit renews the session as a heartbeat does, so a member whose commits arrive stays in the group.
+MEMBERSHIP = {JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CONSUMER_GROUP_HEARTBEAT, OFFSET_COMMIT}
 # A cut with one of these scopes affects each connection that has carried such a request.
 REQUESTS = {
-    "coordinator": MEMBERSHIP | {OFFSET_COMMIT, OFFSET_FETCH, DESCRIBE_GROUPS, CONSUMER_GROUP_DESCRIBE},
+    "coordinator": MEMBERSHIP | {OFFSET_FETCH, DESCRIBE_GROUPS, CONSUMER_GROUP_DESCRIBE},
     "membership": MEMBERSHIP,
 }
 
