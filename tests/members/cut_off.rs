@@ -1,7 +1,5 @@
 //! A member that cannot renew its lease of 10 s cancels its turns before the lease ends.
 
-#![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
-
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -2,8 +2,6 @@
 //!
 //! `table.rs` has the plain floods. With `--nocapture`, these tests print the longest delays.
 
-#![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
