@@ -54,22 +54,8 @@ impl Rejoining {
     }
 }
 
-#[test]
-#[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
-    let run = |step, protocol, is_standby| {
-        let Rejoining { member, owner, gate, has_left, .. } =
-            Rejoining::until(step, protocol, is_standby);
-        member.handle.request_shutdown();
-        // The test is weaker, but still passes, if the member has not begun to leave by then.
-        block_on(sleep(Duration::from_millis(500)));
-        gate.open();
-        member.end().unwrap();
-        assert!(has_left.load(SeqCst), "{step:?}, {protocol:?}, standby: {is_standby}");
-        if let Some(owner) = owner {
-            owner.leave();
-        }
-    };
+/// Runs the cases at once. `run` gets the arguments of [`Rejoining::until`].
+fn in_each_rebalance(run: fn(Api, Protocol, bool)) {
     thread::scope(|scope| {
         for step in [Api::JoinGroup, Api::SyncGroup] {
             scope.spawn(move || run(step, Protocol::Cooperative, true));
@@ -81,8 +67,26 @@ fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_that_is_stopped_at_any_step_of_a_rebalance_leaves() {
+    in_each_rebalance(|step, protocol, is_standby| {
+        let Rejoining { member, owner, gate, has_left, .. } =
+            Rejoining::until(step, protocol, is_standby);
+        member.handle.request_shutdown();
+        // The test is weaker, but still passes, if the member has not begun to leave by then.
+        block_on(sleep(Duration::from_millis(500)));
+        gate.open();
+        member.end().unwrap();
+        assert!(has_left.load(SeqCst), "{step:?}, {protocol:?}, standby: {is_standby}");
+        if let Some(owner) = owner {
+            owner.leave();
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_whose_rebalance_does_not_end_leaves_over_a_new_connection() {
-    let run = |step, protocol, is_standby| {
+    in_each_rebalance(|step, protocol, is_standby| {
         let Rejoining { member, owner, gate, has_left, .. } =
             Rejoining::until(step, protocol, is_standby);
         member.leave();
@@ -90,13 +94,6 @@ fn a_member_whose_rebalance_does_not_end_leaves_over_a_new_connection() {
         gate.open();
         if let Some(owner) = owner {
             owner.leave();
-        }
-    };
-    thread::scope(|scope| {
-        for step in [Api::JoinGroup, Api::SyncGroup] {
-            scope.spawn(move || run(step, Protocol::Cooperative, true));
-            scope.spawn(move || run(step, Protocol::Cooperative, false));
-            scope.spawn(move || run(step, Protocol::Eager, true));
         }
     });
 }
