@@ -53,28 +53,14 @@ struct Unverified {
 }
 
 /// What a claim knew when it was released without a last commit. Its process did not crash.
+///
+/// It replaces whatever other members have stored since, because members that are cut off or dropped in turn take each
+/// other's stops for crashes. A record that did crash them crashes this process too, which erases this value.
 pub(super) struct Released {
-    /// What the store has as [`Marks::crashed_below`], depending on whether the last snapshot arrived.
-    stored: [Option<Offset>; 2],
-    is_dropped: bool,
     crashed_below: Option<Offset>,
     suspects: BTreeMap<Offset, u32>,
     unverified: Option<Unverified>,
     forget_at: Option<Instant>,
-}
-
-impl Released {
-    /// Its consumer has ended too.
-    pub(super) const fn dropped(mut self) -> Self {
-        self.is_dropped = true;
-        self
-    }
-
-    /// Whether it accounts for the unclean stop in these marks. A drop does so whatever other members have stored since,
-    /// because replicas that restart their loops during an outage take each other's drops for crashes.
-    fn explains(&self, marks: &Marks) -> bool {
-        self.is_dropped || self.stored.contains(&marks.crashed_below)
-    }
 }
 
 /// The marks of a snapshot exceed the size limit of the store, so the claim runs unguarded.
@@ -108,7 +94,7 @@ impl Guarded {
             awaited: 1,
             made_open: was_open,
         };
-        match released.filter(|it| was_open && it.explains(&guarded.marks)) {
+        match released.filter(|_| was_open) {
             Some(released) => guarded.resume(released),
             None => guarded.count_stop(end.filter(|_| was_open), now),
         }
@@ -344,8 +330,6 @@ impl Guarded {
     pub(super) fn release(self) -> Option<Released> {
         let durable = Marks::from_bytes(&self.durable.other_marks()).ok()?;
         (durable.open || self.made_open).then_some(Released {
-            stored: [durable.crashed_below, self.marks.crashed_below],
-            is_dropped: false,
             crashed_below: self.marks.crashed_below,
             suspects: self.marks.suspects,
             unverified: self.unverified,

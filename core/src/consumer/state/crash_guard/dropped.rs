@@ -33,7 +33,7 @@ impl DroppedClaims {
         if table.len() == CLAIMS_MAX {
             table.pop_first();
         }
-        table.insert((self.process, key), released.dropped());
+        table.insert((self.process, key), released);
     }
 
     pub(super) fn take(self, key: &Key) -> Option<Released> {

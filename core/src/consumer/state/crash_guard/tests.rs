@@ -345,6 +345,44 @@ fn a_new_claim_of_the_same_consumer_is_no_crash() {
     assert_eq!(rig.guard.marks_below(PARTITION), Some(END));
 }
 
+/// Each member is cut off while it runs the same record, and the log grows meanwhile.
+#[test]
+fn members_that_lose_a_partition_to_each_other_count_only_the_stops_before_their_first_claims() {
+    let mut members = [(); 3].map(|()| Rig::of(Progress::default(), None));
+    members.iter_mut().for_each(|rig| rig.guard = CrashGuard::new(ATTEMPTS, 500, None, 0));
+    let mut stored = Progress::default();
+    for round in 0..30 {
+        let rig = &mut members[round % 3];
+        rig.guard
+            .claimed(rig.claim, &stored, Some(Offset::new(10 + round as u64)), rig.now)
+            .unwrap();
+        assert_eq!(rig.offer(0), Offered::Kept, "round {round}");
+        rig.step(0);
+        rig.commit();
+        assert_eq!(rig.step(0), Step::Start(0));
+        assert!(rig.marks().suspects.values().all(|crashes| *crashes == 1), "round {round}");
+        rig.guard.release(PARTITION);
+        stored = rig.stored.clone();
+    }
+}
+
+#[test]
+fn a_member_that_has_lost_the_partition_before_delays_the_search_only_until_it_crashes() {
+    let mut rig = Rig::of(Progress::default(), None);
+    rig.commit();
+    rig.guard.release(PARTITION);
+    rig.stored = Rig::new(&[(0, 3)]).stored;
+    rig.claim();
+    rig.commit();
+    let mut stored = rig.stored;
+    for expected in [None, Some(Offset::new(500))] {
+        let mut restarted = Rig::of(stored, None);
+        assert_eq!(restarted.guard.marks_below(PARTITION), expected);
+        restarted.commit();
+        stored = restarted.stored;
+    }
+}
+
 #[test]
 fn slow_turns_give_up_their_places_and_then_the_room_for_marks_is_no_limit() {
     let mut rig = Rig::of(Rig::new(&[]).stored, Some(400));
