@@ -150,7 +150,8 @@ def test_the_permit_events_keep_their_order_through_cuts(run, rng, kills, built,
         wait_for_a_move(group, [partition for partition, owner in owners.items() if owner is member], member)
         time.sleep(rng.uniform(0, 2))
         proxies[member].restore()
-    outcome = group.finish(seconds=600)
+    group.wait_for_commits(seconds=600)
+    outcome = group.finish()
 
     check = ordercheck(run, built, merge(group.members), "--strict-zombies")
     turns = group.turns()

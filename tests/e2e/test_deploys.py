@@ -81,7 +81,8 @@ def test_the_permit_events_keep_their_order_through_shutdowns_and_kills(run, rng
         if stop % 3 == 2:
             member.kill()
         members.append(start())
-    outcome = group.finish(seconds=600)
+    group.wait_for_commits(seconds=600)
+    outcome = group.finish()
 
     history = merge(group.members)
     check = ordercheck(run, built, history, "--strict-zombies")

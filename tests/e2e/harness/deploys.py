@@ -251,6 +251,15 @@ class Group:
         """The slow turns that have not stopped."""
         return [it for it in self.turns() if it.record["work_s"] and not it.stopped]
 
+    def wait_for_commits(self, seconds: float) -> None:
+        """A record that has ended can run again until it is committed, and a stop would hand that turn over."""
+
+        def is_committed() -> bool:
+            rows = map(json.loads, self.run.cli("status", self.log, f"--subscription={self.name}", "--json").lines())
+            return [row["lag"] for row in rows if "lag" in row] == [0] * self.partitions
+
+        wait_until(is_committed, "the commit of all records", seconds, poll_s=2)
+
     def finish(self, since: float = 0, seconds: float = 120) -> Outcome:
         """Waits for all records and for the removal of all handovers, and stops the members.
 
