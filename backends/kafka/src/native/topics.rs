@@ -86,6 +86,9 @@ fn describe_topics<C: ClientContext>(
 }
 
 /// Whether the user has the Describe permission on the cluster. `topic` is any that it may describe.
+///
+/// librdkafka aborts the process if the response to DescribeCluster lists no broker, as after all brokers have hung.
+/// So this asks only a broker that has just listed itself, and a consumer must never call it.
 pub(crate) fn may_describe_cluster<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
@@ -117,16 +120,17 @@ pub(crate) fn may_describe_cluster<C: ClientContext>(
 /// leaves failures to the next request.
 ///
 /// librdkafka closes the bootstrap connection at the first metadata, and picks another broker only after half of
-/// `reconnect.backoff.ms`. A request to a certain broker does not wait for that.
+/// `reconnect.backoff.ms`. A request to a certain broker does not wait for that. This one is empty, so librdkafka
+/// refuses it as soon as the connection is up, and sends nothing.
 pub(crate) fn connect_early<C: ClientContext>(client: &Client<C>, within: Duration) {
     let known = client.fetch_cluster_id(within).map(|_| controller(client));
     let Some(broker @ 0..) = known else { return };
     let queue = Queue::new(client);
-    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
-    // SAFETY: the calls copy their arguments.
+    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
+    // SAFETY: the calls copy their arguments. A list of length 0 is not read.
     send_request(client, &queue, operation, within, |client, options, queue| unsafe {
         bindings::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
-        bindings::rd_kafka_DescribeCluster(client, options, queue);
+        bindings::rd_kafka_DescribeConfigs(client, std::ptr::null_mut(), 0, options, queue);
     });
     let _ = response(&queue, within);
 }

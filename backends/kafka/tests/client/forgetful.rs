@@ -5,9 +5,10 @@
 use std::thread;
 use std::time::Duration;
 
-use procession_core::Log;
+use futures::executor::block_on;
+use procession_core::{Log, Offset, Position};
 
-use crate::support::{Cluster, Forgetful, Site};
+use crate::support::{Cluster, Forgetful, Site, broker};
 
 fn site(brokers: i32, purpose: &str) -> (Cluster, Forgetful, Site) {
     let cluster = Cluster::new(brokers);
@@ -35,6 +36,26 @@ fn who_connects_while_there_is_no_broker_finds_them_when_they_are_back() {
         let log = forgotten(&forgetful, || site.log());
         assert_eq!(log.info().partitions.get(), 2);
     }
+}
+
+/// librdkafka aborts the process if the response to DescribeCluster lists no broker. The mock cluster cannot show
+/// that, because its controller is none of its brokers.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_new_client_continues_whichever_of_its_first_responses_lists_no_broker() {
+    thread::scope(|scope| {
+        for responses in 0..4 {
+            scope.spawn(move || {
+                let forgetful = Forgetful::before(&broker());
+                let site = Site::new(&broker(), "nth", 2).through(forgetful.brokers());
+                forgetful.forget_once_after(responses);
+                let log = site.log();
+                // The first query creates another client.
+                forgetful.forget_once_after(responses);
+                assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::ZERO; 2]);
+            });
+        }
+    });
 }
 
 #[test]

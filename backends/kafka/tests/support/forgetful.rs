@@ -19,6 +19,8 @@ struct State {
     forgets: bool,
     /// To how many requests it has said that there is no broker.
     forgot: usize,
+    /// After this many more responses, one has no broker.
+    forgets_after: Option<usize>,
 }
 
 impl Forgetful {
@@ -43,6 +45,11 @@ impl Forgetful {
         self.state.0.lock().unwrap().forgets = true;
     }
 
+    /// Takes the brokers out of one response, after passing on `responses` unchanged.
+    pub(crate) fn forget_once_after(&self, responses: usize) {
+        self.state.0.lock().unwrap().forgets_after = Some(responses);
+    }
+
     pub(crate) fn remember(&self) {
         self.state.0.lock().unwrap().forgets = false;
     }
@@ -59,7 +66,9 @@ impl Forgetful {
     /// Takes the brokers out of metadata, if it is to.
     fn answer(&self, frame: &mut Vec<u8>) {
         let mut state = self.state.0.lock().unwrap();
-        if !state.forgets {
+        let is_due = state.forgets_after == Some(0);
+        state.forgets_after = state.forgets_after.and_then(|left| left.checked_sub(1));
+        if !state.forgets && !is_due {
             return;
         }
         state.forgot += 1;
