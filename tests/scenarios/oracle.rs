@@ -565,10 +565,9 @@ impl<'a> Model<'a> {
     /// Applies a command that has returned.
     fn change(&mut self, letters: &[Listed], change: impl Fn(&mut Record)) {
         let is_running = !self.members.is_empty();
-        for letter in letters {
-            // The successors of a released key run from the dead-letter log too, but are not listed as redriving.
-            let is_retried = self.records.get(&letter.id).is_some_and(|it| it.is_in_redrive);
-            let raced = is_running && (letter.redriving || is_retried);
+        let redriven = Vec::from_iter(letters.iter().map(|it| self.is_being_redriven(it)));
+        for (letter, is_redriven) in letters.iter().zip(redriven) {
+            let raced = is_running && is_redriven;
             // Only a consumer beside the log's writer, with its own handler, knows of a command when it returns.
             let is_on_its_way = raced && !self.scenario.is_simulated();
             self.update(&[*letter], |it| {
@@ -585,6 +584,17 @@ impl<'a> Model<'a> {
                 }
             });
         }
+    }
+
+    /// The successors of a released key run from the dead-letter log too, until one fails. They are not listed as
+    /// redriving.
+    fn is_being_redriven(&self, letter: &Listed) -> bool {
+        let Some(record) = self.records.get(&letter.id) else { return false };
+        let parks_key = |it: &Record| it.key == letter.key && it.failed && !it.detached;
+        let follows_release = self.released.contains(&letter.key)
+            && (!record.detached || record.may_be_in_source)
+            && !self.records.values().any(parks_key);
+        letter.redriving || record.is_in_redrive || follows_release
     }
 
     fn update(&mut self, letters: &[Listed], change: impl Fn(&mut Record)) {
@@ -625,4 +635,45 @@ impl Record {
 fn share_partition(places: &BTreeMap<Id, Place>, one: Id, other: Id) -> bool {
     let partition = |id| places.get(&id).map(|(partition, _)| *partition);
     partition(one) == partition(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use procession::Partition;
+
+    use super::*;
+    use crate::scenario::Command;
+
+    /// Record 0 fails and is released. Record 1 is parked behind it before the consumer has read that command, and
+    /// may then fail too. It is discarded, and `late` begins just afterwards.
+    fn broken_rule(features: &[Feature], fails_again: bool, late: Id) -> Option<&'static str> {
+        let letter = |id: Id| {
+            let place = (Partition::new(0), Offset::new(id.into()));
+            Listed { id, key: 0, version: 0, skipped: false, redriving: false, place }
+        };
+        let began = |id, redriven| Event::Began { member: 1, records: vec![(id, 0)], redriven };
+        let failed = |id| Event::Ended { key: 0, done: Vec::new(), rejected: Some(id) };
+        let mut events = vec![Event::Started(1), Event::Sent(0, 0), began(0, false), failed(0)];
+        let released = Reply::Released(0, vec![letter(0)]);
+        events.extend([Event::Called(Command::Release(0)), Event::Returned(released)]);
+        events.push(Event::Sent(1, 0));
+        if fails_again {
+            events.extend([began(1, true), failed(1)]);
+        }
+        let letters = vec![letter(0), letter(1)];
+        let discarded = Reply::Discarded { keys: Keys::One(0), letters, count: 2 };
+        events.extend([Event::Returned(discarded), began(late, true)]);
+        let (policy, features) = (OnFailure::Park, features.iter().copied().collect());
+        let scenario = Scenario { seed: 0, partitions: 1, policy, features, steps: Vec::new() };
+        Model::replay(&scenario, &events).err().map(|fault| fault.rule)
+    }
+
+    #[test]
+    fn only_a_redrive_on_real_threads_may_begin_just_after_a_discard() {
+        let shared = [Feature::Sharing];
+        assert_eq!(broken_rule(&shared, false, 1), None);
+        assert_eq!(broken_rule(&[], false, 1), Some("a redrive outran a later command"));
+        assert_eq!(broken_rule(&shared, false, 0), Some("ran after a discard"));
+        assert_eq!(broken_rule(&shared, true, 1), Some("ran after a discard"));
+    }
 }
