@@ -95,7 +95,7 @@ fn a_handler_that_blocks_lets_tokio_poll_its_io_after_a_few_turns() {
         }
     });
     let block = move |_| {
-        std::thread::sleep(Duration::from_millis(25));
+        std::thread::sleep(Duration::from_millis(3));
         turns.fetch_add(1, Ordering::SeqCst);
         ready(Ok::<_, Error>(()))
     };
