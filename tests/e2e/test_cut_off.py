@@ -197,9 +197,12 @@ def test_a_rebalance_that_outlasts_the_limit_for_idle_connections_cancels_nothin
 
 
 def test_a_rolling_restart_of_three_brokers_cancels_nothing(run):
-    """One group of each protocol uses the cluster."""
+    """One group of each protocol uses the cluster.
+
+    The senders have one request in flight. By default, a change of leader can stop them or store a record twice.
+    """
     run.kafka = run.private_kafka("--brokers", "3")
-    groups = [new_group(run, kind) for kind in KAFKA]
+    groups = [new_group(run, kind, send_options=["-Xmax.in.flight=1"]) for kind in KAFKA]
     for group in groups:
         two_members(group, "rust", "traffic")
     for node in "123":
@@ -240,9 +243,9 @@ class Cuttable:
     keys: list[str]
 
 
-def new_group(run, kind):
+def new_group(run, kind, **options):
     """It has three partitions and the server's default lease or session. Only on Kafka is the timeout longer."""
-    group = Group(run, kind, partitions=3)
+    group = Group(run, kind, partitions=3, **options)
     group.use_default_session()
     if not group.is_kafka:
         group.turn_max_s = None

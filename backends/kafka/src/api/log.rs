@@ -45,6 +45,9 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 /// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
 /// added, it completes its sends in flight before it sends a key to a new partition.
 ///
+/// While a partition's leader changes, librdkafka can store the records in flight twice, or give one an unknown outcome.
+/// `max.in.flight=1` avoids both, and costs a round trip for each batch.
+///
 /// All producers of a topic must use the same partitioner; see [`KafkaOptions::router`].
 ///
 /// [`resize`](Log::resize) only adds partitions. Unless [`KafkaOptions::growth_barrier`] is set, stop the producers

@@ -29,6 +29,10 @@ pub(crate) struct InFlightRecord {
     state: Mutex<State>,
 }
 
+/// Why an outcome is unknown although the client has not failed. See `Producer::report`.
+const NO_OFFSET: &str = "Kafka has not confirmed it with an offset, which can happen while a partition's leader changes; \
+                         `max.in.flight=1` avoids that, and is slower";
+
 /// Limits resends: if this many clients in a row fail before sending, the cause is persistent.
 const RESENDS_MAX: u8 = 5;
 
@@ -105,7 +109,11 @@ impl InFlightRecord {
             }
             DeliveryReport::Refused(code) => Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal)),
             DeliveryReport::Unknown(code) => {
-                let reason = fatal.map_or_else(|| code.to_string(), |(_, reason)| reason.clone());
+                let reason = match (fatal, code) {
+                    (Some((_, reason)), _) => reason.clone(),
+                    (None, Code::OutOfOrderSequenceNumber) => NO_OFFSET.to_owned(),
+                    (None, code) => code.to_string(),
+                };
                 let hint = format!("the record may or may not be stored: {reason}");
                 let error = self.error(ErrorKind::Unknown).with_hint(hint);
                 Outcome::Unknown(error.caused_by(KafkaError::MessageProduction(code)))

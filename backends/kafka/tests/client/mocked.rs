@@ -321,6 +321,17 @@ fn a_late_repeat_has_no_receipt_rather_than_a_wrong_one() {
 }
 
 #[test]
+fn a_record_that_is_acknowledged_without_an_offset_is_told_the_cause_and_the_setting() {
+    let cluster = crate::support::mock("topic", 1);
+    let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
+    cluster.request_errors(Api::Produce, &[Answer::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER]);
+    let outcomes = block_on(log.append(Batch::one(P0, numbered(0))));
+    let [Outcome::Unknown(error)] = outcomes.as_slice() else { panic!("{outcomes:?}") };
+    let text = error.to_string();
+    assert!(text.contains("leader changes") && text.contains("`max.in.flight=1`"), "{text}");
+}
+
+#[test]
 fn without_the_right_to_write_records_come_back() {
     let cluster = crate::support::mock("topic", 1);
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
