@@ -165,7 +165,8 @@ def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, releas
         group.start_slow_turns(30)
         successor = group.start(name, "http", cli=cli).wait_for_work()
         member.process.send_signal(signal.SIGTERM)
-        assert group.handovers(), "no turn was handed over"
+        # The successor's first turn can be in a partition without a slow turn, which moves before the handovers.
+        wait_until(group.handovers, "a handover", poll_s=0.5)
         member.process.ended()
         member = successor
     outcome = group.finish()
