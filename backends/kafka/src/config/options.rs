@@ -225,7 +225,8 @@ impl KafkaOptions {
     }
 
     /// Sets how long connecting, reads and offset queries wait for the brokers. The default is 10
-    /// s. A longer time than 24 days counts as that.
+    /// s. A longer time than 24 days counts as that. An offset query that has no response after
+    /// half of this time starts again, once, on a new connection.
     pub const fn connect_within(mut self, limit: Duration) -> Self {
         // librdkafka takes milliseconds as an `i32`.
         const LONGEST: Duration = Duration::from_secs(24 * 24 * 3600);

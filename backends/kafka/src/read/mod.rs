@@ -164,7 +164,7 @@ impl Reader {
     /// Runs `query` on the shared pool and client, after this reader's earlier ones.
     async fn query<T: Send + 'static>(
         &self,
-        query: impl FnOnce(Offsets<'_>) -> Result<T, Error> + Send + 'static,
+        query: impl FnOnce(SharedClient<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         const OPERATION: &str = "list the offsets of a log";
         let (clients, isolation) = (Arc::clone(&self.clients), self.isolation);
@@ -173,7 +173,7 @@ impl Reader {
             if !is_awaited {
                 return Err(Error::new(ErrorKind::Closed, OPERATION));
             }
-            query_offsets(&clients, isolation, &topic, timeout, query)
+            query(SharedClient { clients: &clients, isolation, topic: &topic, timeout })
         };
         self.clients.pool().run(self.lane, OPERATION, job).await
     }
@@ -210,21 +210,34 @@ impl Drop for Reader {
     }
 }
 
-/// Runs `query` on the client that all topics share. Blocks.
-fn query_offsets<T>(
-    clients: &Clients,
+/// Queries the offsets of one topic on the client that all topics share. Its methods block.
+struct SharedClient<'a> {
+    clients: &'a Clients,
     isolation: Isolation,
-    topic: &str,
+    topic: &'a str,
     timeout: Duration,
-    query: impl FnOnce(Offsets<'_>) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let failed = |cause| error(format!("read log \"{topic}\""), cause);
-    let consumer = clients.queries(isolation).map_err(failed)?;
-    let answer = query(Offsets { consumer: &consumer, topic, timeout });
-    if !is_answered(&answer) {
-        clients.retire(&consumer);
+}
+
+impl SharedClient<'_> {
+    /// The first attempt has half of the time, because its client may have lost all brokers. The second has a new
+    /// client and the whole time, because the broker may only be slow.
+    fn ends(&self, partitions: &[Partition], at: Position) -> Result<Vec<Offset>, Error> {
+        match (Self { timeout: self.timeout / 2, ..*self }).ends_once(partitions, at) {
+            Err(error) if error.is_retryable() => self.ends_once(partitions, at),
+            answer => answer,
+        }
     }
-    answer
+
+    fn ends_once(&self, partitions: &[Partition], at: Position) -> Result<Vec<Offset>, Error> {
+        let Self { clients, isolation, topic, timeout } = *self;
+        let failed = |cause| error(format!("read log \"{topic}\""), cause);
+        let consumer = clients.queries(isolation).map_err(failed)?;
+        let answer = Offsets { consumer: &consumer, topic, timeout }.ends(partitions, at);
+        if !is_answered(&answer) {
+            clients.retire(&consumer);
+        }
+        answer
+    }
 }
 
 /// A client that got no response may never reconnect (see `native::Rebootstrap`).

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Error, Partition, Position};
 
+use super::SharedClient;
 use super::end_offsets::EndOffsets;
-use super::query_offsets;
 use crate::cluster::{Clients, Isolation};
 use crate::support::errors::spawn_failed;
 use crate::support::spawn;
@@ -87,9 +87,13 @@ impl Watch {
     fn query(&self, partitions: &[Partition], timeout: Duration) -> Result<(), Error> {
         let Some(clients) = self.clients.upgrade() else { return Ok(()) };
         let before: Vec<_> = partitions.iter().map(|it| self.end_offsets.end(*it)).collect();
-        let ends = query_offsets(&clients, self.isolation, &self.topic, timeout, |client| {
-            client.ends(partitions, Position::End)
-        })?;
+        let client = SharedClient {
+            clients: &clients,
+            isolation: self.isolation,
+            topic: &self.topic,
+            timeout,
+        };
+        let ends = client.ends_once(partitions, Position::End)?;
         for ((partition, before), end) in partitions.iter().zip(before).zip(ends) {
             self.end_offsets.correct(*partition, before, end);
         }

@@ -1,5 +1,6 @@
 //! Error codes injected by librdkafka's mock cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
@@ -11,7 +12,7 @@ use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_spool::Spool;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
-use crate::support::{Cluster, Site, sleep};
+use crate::support::{Cluster, PATIENCE, Site, proxy, sleep};
 use crate::{P0, append, consume, read_all, refusal, store};
 
 /// A cluster whose topic has one record.
@@ -124,6 +125,22 @@ fn an_offset_query_waits_for_a_new_leader() {
     assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(1)]);
 }
 
+/// librdkafka may never reconnect after it was told that there is no broker. To the caller, that is a connection that
+/// stays silent while a new one works.
+#[test]
+fn an_offset_query_without_a_response_continues_on_a_new_client() {
+    let (cluster, _) = setup(|options| options);
+    let is_first = AtomicBool::new(true);
+    let brokers = proxy(&cluster.brokers(), move |request, _| {
+        if request.is(Api::ListOffsets) && is_first.swap(false, Ordering::Relaxed) {
+            std::thread::sleep(PATIENCE);
+        }
+    });
+    let options = KafkaLog::connect(brokers, "topic").connect_within(Duration::from_secs(6));
+    let log = options.connect_blocking().unwrap();
+    assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(1)]);
+}
+
 /// A member describes its group a second after an assignment, and waits 5 s for the answer.
 #[test]
 fn a_member_survives_an_outage_that_outlasts_a_request_to_its_coordinator() {
@@ -155,6 +172,8 @@ fn codes_unknown_to_the_bindings_are_ordinary_errors() {
         cluster.fail_next(Api::Produce, code);
         let outcome = append(&log, Record::new("a", "2"));
         assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
+        // A query makes two attempts.
+        cluster.fail_next(Api::ListOffsets, code);
         cluster.fail_next(Api::ListOffsets, code);
         assert!(block_on(log.ends(Position::End)).unwrap_err().is_retryable());
         for api in [Api::OffsetFetch, Api::OffsetCommit] {
