@@ -19,12 +19,27 @@ jobs:
     timeout-minutes: 120
     container:
       # .ci/run installs Debian's packages, and some tests mount file systems or kill process trees.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      - name: Install Maven
+        run: |
+          curl -fsS https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz |
+            tar -xz -C /opt
+          echo /opt/apache-maven-3.10.3/bin >>"$GITHUB_PATH"
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

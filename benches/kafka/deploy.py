@@ -172,7 +172,7 @@ class Deploy:
             command += ["-X", f"partition.assignment.strategy={COOPERATIVE}"]
         self.members.append(self.spawn(str(len(self.members)), command))
 
-    def spawn(self, name: str, command: list[str]) -> "subprocess.Popen[bytes]":
+    def spawn(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
         with (self.args.out / f"{self.topic}-{name}.txt").open("w") as output:
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output, bufsize=0)
         self.stack.callback(process.wait)

@@ -3,7 +3,7 @@
 
 Builds both consumers, starts a broker (unless PROCESSION_KAFKA is set), measures, and writes
 benches/kafka/hot-key.csv and docs/hot-key.svg, or with --tenants benches/target/noisy-tenant.csv and .svg.
-Needs Linux, Rust, a JDK 17 or later, and Maven.
+Needs Linux, Rust, JDK 25 and Maven 3.10.
 """
 
 import argparse

@@ -12,7 +12,7 @@ from .results import BenchmarkError
 # This crate embeds the SQL of pgmq 1.13.0.
 PGMQ_CRATE = "0.34.0-alpha.7"
 PG_BOSS = "12.38.1"
-NODE_MIN = 22
+NODE_MIN = 26
 
 
 def install(contenders: list[str]) -> Path:
@@ -41,7 +41,7 @@ def install_pgmq(folder: Path) -> None:
 def install_pg_boss(folder: Path) -> None:
     version = subprocess.check_output(["node", "--version"], text=True) if shutil.which("node") else "v0"
     if int(version[1:].partition(".")[0]) < NODE_MIN:
-        raise BenchmarkError(f"pg-boss needs Node.js {NODE_MIN} or later; put it first in PATH")
+        raise BenchmarkError(f"the benchmark of pg-boss needs Node.js {NODE_MIN} or later; put it first in PATH")
     if not (folder / "node_modules" / "pg-boss").exists():
         npm = ["npm", "install", "--prefix", str(folder), "--no-audit", "--no-fund", "--ignore-scripts"]
         subprocess.run([*npm, f"pg-boss@{PG_BOSS}"], stdout=sys.stderr, check=True)

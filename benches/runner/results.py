@@ -27,7 +27,7 @@ class Origin:
     cores: int
 
     @staticmethod
-    def current() -> "Origin":
+    def current() -> Origin:
         commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
         return Origin(time.strftime("%Y-%m-%d"), commit.strip(), len(os.sched_getaffinity(0)))
 
@@ -53,7 +53,7 @@ class Spread:
     high: float
 
     @staticmethod
-    def of(values: list[float]) -> "Spread | None":
+    def of(values: list[float]) -> Spread | None:
         return Spread(statistics.median(values), min(values), max(values)) if values else None
 
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use procession::{Appending, Batch, FileLog, GroupKey, Log, Outcome, Partition, Record};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::keys::{self, Keys};
 

@@ -1,7 +1,7 @@
 //! Which group comes next: deterministic, uniform or Zipf.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
 /// Bytes of every [`name`] below a million groups.

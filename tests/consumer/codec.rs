@@ -273,7 +273,7 @@ fn a_handler_of_one_value_is_given_every_record_of_a_batch_and_none_twice() {
             if order.number == 3 && turn.attempt() < 3 { Err("busy") } else { Ok(()) }
         };
         if blocking {
-            let builder = ConsumerBuilder::new("test", log.clone(), store.clone())
+            let builder = ConsumerBuilder::new("test", log, store)
                 .retry(Retry::exponential().initial(Duration::from_millis(1)))
                 .batch(6, Duration::ZERO)
                 .until_end();

@@ -131,7 +131,7 @@ fn refusing(
 ) -> Hooked<MemoryStore> {
     let left = Arc::clone(refusals);
     let refuses =
-        move || left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
+        move || left.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
     let store =
         Hooked::new(store.clone()).fail_if(Call::List, ErrorKind::Unavailable, refuses.clone());
     store.on_commit(move |store, batch| {

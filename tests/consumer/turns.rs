@@ -551,14 +551,13 @@ fn retention_of_records_that_an_earlier_owner_finished_skips_nothing() {
         let key =
             Key { subscription: "test".into(), log: log.info().uuid, partition: Partition::new(0) };
         let shared = (world.clone(), store.clone(), key.clone(), Arc::clone(&earliest));
-        let slow =
-            Hooked::new(trimming(log.clone(), &earliest)).on_read(async move |log, wants, max| {
-                let (world, store, key, earliest) = shared;
-                world.sleep(ms(10_000)).await;
-                let committed = store.read(&key).await?.unwrap();
-                *earliest.lock().unwrap() = committed.next;
-                log.read(&wants, max).await
-            });
+        let slow = Hooked::new(trimming(log, &earliest)).on_read(async move |log, wants, max| {
+            let (world, store, key, earliest) = shared;
+            world.sleep(ms(10_000)).await;
+            let committed = store.read(&key).await?.unwrap();
+            *earliest.lock().unwrap() = committed.next;
+            log.read(&wants, max).await
+        });
         let skipped = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&skipped);
         let summary = world.block_on(async {

@@ -18,7 +18,7 @@ from harness.tools import PROGRAMS, ROOT, java, maven_install
 from harness.web import Request
 
 GUIDE = Guide.read("cdc")
-DEBEZIUM = "3.7.1.Final"
+DEBEZIUM = "3.8.0.Final"
 TOKEN_LIFETIME_S = 8
 
 

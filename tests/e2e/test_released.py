@@ -81,7 +81,7 @@ def release(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def shared(run: Run, release: str, backend: str) -> "Shared":
+def shared(run: Run, release: str, backend: str) -> Shared:
     if backend not in RELEASES[release].backends:
         pytest.skip("the release does not have this backend")
     return Shared(run, backend)
@@ -89,7 +89,7 @@ def shared(run: Run, release: str, backend: str) -> "Shared":
 
 @pytest.mark.parametrize("first", ["old", "new"])
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_both_versions_share_a_log(shared: "Shared", old: Path, built: Path, first: str) -> None:
+def test_both_versions_share_a_log(shared: Shared, old: Path, built: Path, first: str) -> None:
     """Each sends, consumes, parks, redrives and discards, and the first is killed."""
     shared.check(*((old, built) if first == "old" else (built, old)))
 
@@ -103,7 +103,7 @@ def test_both_versions_share_a_log(shared: "Shared", old: Path, built: Path, fir
         if backend == "postgres" or "DATABASE" not in command
     ],
 )
-def test_a_command_writes_to_the_logs_of_a_release(shared: "Shared", old: Path, built: Path, command: str) -> None:
+def test_a_command_writes_to_the_logs_of_a_release(shared: Shared, old: Path, built: Path, command: str) -> None:
     """Each command has new data, because the first write upgrades it."""
     values = shared.fill(old)
     shared.cli(built, *(values.get(word, word) for word in command.split()))

@@ -85,7 +85,7 @@ fn a_commit_that_a_batch_waits_for_and_that_failed_is_tried_again_soon() {
     let (world, log, refusals) = (Virtual::new(), MemoryLog::new(1), Arc::new(AtomicUsize::new(0)));
     let left = Arc::clone(&refusals);
     let store = Hooked::new(MemoryStore::new()).fail_if(Call::Commit, ErrorKind::Full, move || {
-        left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok()
+        left.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok()
     });
     let summary = world.block_on(async {
         fill(log.clone(), round_robin(7, 40)).await;

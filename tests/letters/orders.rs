@@ -48,7 +48,7 @@ fn a_claim_applies_control_records_in_order_however_large_they_are() {
             }
             letters.redrive("a").await.unwrap();
         });
-        shop.run(Policy::park(parked.clone())).unwrap();
+        shop.run(Policy::park(parked)).unwrap();
         assert_eq!(shop.done_of("a"), ["fixed", "1", "2"]);
     }
 }

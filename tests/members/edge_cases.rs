@@ -142,6 +142,7 @@ fn a_store_that_never_takes_a_start_is_an_error_and_no_endless_loop() {
 /// A waker that does nothing; its count tells who keeps it.
 struct Quiet;
 
+#[expect(clippy::manual_noop_waker, reason = "the test reads the reference count")]
 impl Wake for Quiet {
     fn wake(self: Arc<Self>) {}
 }

@@ -16,7 +16,7 @@ impl Router for Murmur2 {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        (murmur2(key) & 0x7fff_ffff) % partitions.get()
+        (murmur2(key) & 0x7fff_ffff) % partitions
     }
 }
 
@@ -33,7 +33,7 @@ impl Router for ConsistentCrc32 {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        crc32fast::hash(key) % partitions.get()
+        crc32fast::hash(key) % partitions
     }
 }
 
@@ -51,7 +51,7 @@ impl Router for Fnv1a {
         let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
         let hash = key.iter().fold(0x811c_9dc5, step);
         // The absolute value, which differs from masking the sign bit.
-        hash.cast_signed().unsigned_abs() % partitions.get()
+        hash.cast_signed().unsigned_abs() % partitions
     }
 }
 

@@ -424,7 +424,7 @@ impl Producer {
         Partition::new(match (record.key(), self.shared.absent_key) {
             (Some(key), _) => info.router.route(key.as_ref(), count),
             (None, AbsentKey::Spread) => {
-                self.shared.next_spread.fetch_add(1, Ordering::Relaxed) % count.get()
+                self.shared.next_spread.fetch_add(1, Ordering::Relaxed) % count
             }
             (None, AbsentKey::Serial | AbsentKey::Reject) => info.router.route(b"", count),
         })

@@ -13,7 +13,7 @@ use crate::split::Splitter;
 use crate::suspect;
 
 /// In ascending order of preference, for a header that several of them split equally well.
-const SEPARATORS: [u8; 4] = [b'|', b'\t', b';', b','];
+const SEPARATORS: [u8; 4] = *b"|\t;,";
 /// How many lines that are not blank are searched for the header.
 const HEADER_LINES_MAX: usize = 100;
 /// How many rows below the header may show that it was a title.

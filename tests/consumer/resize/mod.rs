@@ -42,7 +42,7 @@ impl Site {
     fn new(partitions: u32) -> Self {
         let modulo = router("modulo", |key, partitions| {
             let number = std::str::from_utf8(key).unwrap().trim_start_matches('g');
-            number.parse::<u32>().unwrap_or(1) % partitions.get()
+            number.parse::<u32>().unwrap_or(1) % partitions
         });
         let log = MemoryLog::builder().partitions(partitions).router(modulo).build().unwrap();
         Self { world: Virtual::new(), log, effects: Effects::default(), warnings: Arc::default() }

@@ -172,7 +172,7 @@ fn a_live_seek_works_on_file_logs_and_with_a_custom_store() {
             }
         };
         let primary = open();
-        let log = if is_shared { open() } else { primary.clone() };
+        let log = if is_shared { open() } else { primary };
         block_on(fill(log.clone(), round_robin(8, 40)));
         let builder = log.subscribe("test");
         let builder = if has_store { builder.store(MemoryStore::new()) } else { builder };

@@ -38,7 +38,7 @@ TOKEN = "0123456789abcdef0123456789abcdef"
 
 @dataclass
 class Turn:
-    member: "Member"
+    member: Member
     record: dict[str, Any]
     attempt: int
     # On the machine's monotonic clock, in seconds.
@@ -56,7 +56,7 @@ class Member:
     """`handler` is "http" for the CLI with a service of its own, or a key of `INTERFACES` for `slow_turns`."""
 
     def __init__(
-        self, group: "Group", name: str, handler: str, hand_over_ms: int | None, cli: str, proxy: Proxy | None
+        self, group: Group, name: str, handler: str, hand_over_ms: int | None, cli: str, proxy: Proxy | None
     ) -> None:
         run = group.run
         self.name, self.id, self.admin = name, unique(f"{name}-"), run.free_address()
@@ -132,7 +132,7 @@ class Member:
         mark = 'warning="turns_cancelled"' if self._prints_turns else "cancelling the turn"
         return [line for line in self.process.errors().splitlines() if mark in line]
 
-    def wait_for_work(self) -> "Member":
+    def wait_for_work(self) -> Member:
         wait_until(lambda: self.turns() or not self.process.is_running(), f"a turn on {self.id}", poll_s=0.2)
         assert self.process.is_running(), self.process.summary()
         return self

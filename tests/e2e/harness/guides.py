@@ -12,7 +12,7 @@ class Guide:
     text: str
 
     @staticmethod
-    def read(*pages: str) -> "Guide":
+    def read(*pages: str) -> Guide:
         return Guide("".join((ROOT / f"docs/{page}.md").read_text() for page in pages))
 
     def blocks(self, heading: str = "", language: str = r"\w+") -> list[str]:

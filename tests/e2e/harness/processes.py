@@ -72,7 +72,7 @@ class Process:
     def wait(self, seconds: float | None = WAIT_S) -> int:
         return self._child.wait(seconds)
 
-    def ended(self, code: int = 0, seconds: float | None = WAIT_S) -> "Process":
+    def ended(self, code: int = 0, seconds: float | None = WAIT_S) -> Process:
         """Waits for the program to end with this exit code."""
         assert self.wait(seconds) == code, self.summary()
         return self

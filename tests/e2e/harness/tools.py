@@ -69,7 +69,7 @@ def maven_install(folder: Path, *artifacts: str) -> Path:
     dependencies = "".join(f"<dependency>{name.format(*it.split(':'))}</dependency>" for it in artifacts)
     project = f"{name.format('procession', 'e2e', 1)}<dependencies>{dependencies}</dependencies>"
     (folder / "pom.xml").write_text(f"<project><modelVersion>4.0.0</modelVersion>{project}</project>")
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
     subprocess.run(["mvn", "-q", "-B", goal, f"-DoutputDirectory={folder}/jars"], cwd=folder, check=True)
     return folder / "jars"
 

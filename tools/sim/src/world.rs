@@ -135,7 +135,7 @@ impl World {
     /// Whether the question that is asked now goes wrong.
     pub(crate) fn has_trouble(&self) -> bool {
         let less = |left: u32| left.checked_sub(1);
-        let trouble = self.trouble.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok();
+        let trouble = self.trouble.try_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok();
         if trouble {
             self.counters.count(|c| c.store_troubles += 1);
         }

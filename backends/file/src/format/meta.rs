@@ -141,7 +141,8 @@ impl Meta {
             let entry;
             let length = (meta.width().get() as usize).checked_mul(8)?.checked_add(4)?;
             (entry, rest) = rest.split_at_checked(length)?;
-            let ends: Vec<u64> = entry[4..].chunks_exact(8).map(|end| u64_at(end, 0)).collect();
+            let ends: Vec<u64> =
+                entry[4..].as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
             let before = meta.resizes.last().map_or(&[][..], |resize| &resize.ends);
             let falls = before.iter().zip(&ends).any(|(before, end)| *end < before.get());
             if falls || ends.iter().any(|end| *end > COUNTER_MAX) {

@@ -94,13 +94,13 @@ pub(crate) fn decode(table: &[u8], salt: Salt, at: u64) -> Option<(u32, Vec<Prod
             epoch: u32_at(head, 4),
             next: u64_at(head, 8),
             name: std::str::from_utf8(name).ok()?.into(),
-            places: places.chunks_exact(PLACE).map(place).collect(),
+            places: places.as_chunks().0.iter().map(place).collect(),
         });
     }
     rest.is_empty().then_some((highest, entries))
 }
 
-fn place(bytes: &[u8]) -> StampedRecord {
+fn place(bytes: &[u8; PLACE]) -> StampedRecord {
     StampedRecord {
         partition: u32_at(bytes, 0),
         offset: u64_at(bytes, 4),

@@ -289,7 +289,7 @@ fn read_index(
         return Ok(None);
     };
     let mut sparse_index = SparseIndex::new(partitions);
-    for entry in encoded.chunks_exact(ENTRY) {
+    for entry in encoded.as_chunks::<ENTRY>().0 {
         let Some(list) = sparse_index.0.get_mut(u32_at(entry, 0) as usize) else { return Ok(None) };
         list.push(IndexEntry {
             batch: u32_at(entry, 4),
@@ -378,14 +378,14 @@ impl Lookup for GroupsFile {
         for first in (0..self.count).step_by(SLOTS as usize) {
             slots.resize(SLOTS.min(self.count - first) as usize * SLOT, 0);
             let n = read_full(&*file, &mut slots, self.slots_at + first * SLOT as u64)?;
-            if n < slots.len() || !slots.chunks_exact(SLOT).all(is_intact) {
+            if n < slots.len() || !slots.as_chunks::<SLOT>().0.iter().all(|slot| is_intact(slot)) {
                 let text = format!(
                     "{} is damaged; close the log and delete the file",
                     self.path.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
-            slots.chunks_exact(SLOT).for_each(|slot| visit(u64_at(slot, 0)));
+            slots.as_chunks::<SLOT>().0.iter().for_each(|slot| visit(u64_at(slot, 0)));
         }
         Ok(())
     }

@@ -94,10 +94,10 @@ impl ShutdownState {
             return None;
         }
         let (generation, end, mark) = (u64_at(head, 16), u64_at(head, 24), array(head, 32));
-        let next = take_list(&mut rest, 8)?.chunks_exact(8).map(|next| counter(next, 0));
+        let next = take_list(&mut rest, 8)?.as_chunks::<8>().0.iter().map(|next| counter(next, 0));
         let next: Vec<u64> = next.collect::<Option<_>>()?;
         let mut sparse_index = SparseIndex::new(next.len());
-        for entry in take_list(&mut rest, ENTRY)?.chunks_exact(ENTRY) {
+        for entry in take_list(&mut rest, ENTRY)?.as_chunks::<ENTRY>().0 {
             let [partition, batch, frame] = [0, 4, 8].map(|at| u32_at(entry, at));
             next.get(partition as usize)?;
             sparse_index.add(partition, IndexEntry { offset: u64_at(entry, 12), batch, frame });

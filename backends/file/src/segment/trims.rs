@@ -91,9 +91,10 @@ impl Trims {
 
     /// `None` if the bytes are not what [`encode`](Self::encode) gives.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let runs = bytes.chunks_exact(RUN);
-        let whole = runs.remainder().is_empty();
+        let (runs, rest) = bytes.as_chunks::<RUN>();
+        let whole = rest.is_empty();
         let runs: Vec<Run> = runs
+            .iter()
             .map(|run| Run {
                 first: u64_at(run, 0),
                 last: u64_at(run, 8),

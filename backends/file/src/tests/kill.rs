@@ -35,7 +35,7 @@ fn child_appends_and_commits_until_it_is_killed() {
     let (epoch, _) =
         block_on(store.claim(&key, Epoch::FIRST, Some(Offset::ZERO))).unwrap().unwrap();
     let first = block_on(log.ends(Position::End)).unwrap()[1].get() as usize;
-    for i in first.. {
+    for i in first..usize::MAX {
         let waiting: Vec<_> = (0..1 + i % 4)
             .map(|_| {
                 log.append(Batch::one(Partition::new(1), record("case", &"x".repeat(i % 500))))

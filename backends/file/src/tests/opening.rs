@@ -89,7 +89,7 @@ fn another_number_of_partitions_another_router_and_another_seed_are_mismatches()
     let disk = MemoryDisk::new();
     drop(open(&disk));
     refused(options(&disk).partitions(5), ErrorKind::Mismatch, &["has 3 partitions", "5 were"]);
-    let by_length = router("by-length", |key: &[u8], n: NonZeroU32| key.len() as u32 % n.get());
+    let by_length = router("by-length", |key: &[u8], n: NonZeroU32| key.len() as u32 % n);
     refused(
         options(&disk).router(Arc::new(by_length)),
         ErrorKind::Mismatch,

@@ -400,7 +400,7 @@ fn a_send_of_unknown_outcome_is_sent_again_by_its_number_and_stored_once() {
             .map(|(_, _, payload)| payload)
             .collect();
         assert_eq!(found, ["0", "1", "2"]);
-        let plain = Producer::new(log.clone());
+        let plain = Producer::new(log);
         let error = block_on(plain.send_as(3, record("case", "3"))).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.into_record().is_some());

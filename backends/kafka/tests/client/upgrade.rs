@@ -23,7 +23,7 @@ fn parked_groups_stay_parked_and_are_redriven_after_the_topics_gain_ids() {
         if request.is(Api::ApiVersion) && !has_ids.load(Ordering::SeqCst) {
             // After the error code and the count: key, lowest version, highest version and tags.
             let count = usize::from(response[10]).saturating_sub(1);
-            for entry in response[11..].chunks_exact_mut(7).take(count) {
+            for entry in response[11..].as_chunks_mut::<7>().0.iter_mut().take(count) {
                 match i16::from_be_bytes([entry[0], entry[1]]) {
                     key if key == i16::from(Api::Metadata) => entry[5] = 9,
                     key if key == i16::from(Api::Fetch) => entry[5] = 11,

@@ -422,7 +422,7 @@ fn an_aborted_transaction_is_sent_again_and_its_offsets_never_count() {
     let left = Arc::clone(&refusals);
     let behind = pipe.behind(move |api, response| {
         let counts = |left: u32| left.checked_sub(1);
-        if api == Api::TxnOffsetCommit && left.fetch_update(SeqCst, SeqCst, counts).is_ok() {
+        if api == Api::TxnOffsetCommit && left.try_update(SeqCst, SeqCst, counts).is_ok() {
             refuse(api, response, Answer::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION);
         }
     });

@@ -66,7 +66,7 @@ impl Proxy {
             SASL_AUTHENTICATE => {
                 let order = Ordering::SeqCst;
                 self.logins.fetch_add(1, order);
-                let refuses = self.refusals.fetch_update(order, order, |n| n.checked_sub(1));
+                let refuses = self.refusals.try_update(order, order, |n| n.checked_sub(1));
                 let code = if refuses.is_ok() { SASL_AUTHENTICATION_FAILED } else { 0 };
                 Some([&code.to_be_bytes()[..], &[0, 7], b"refused", &[0; 4]].concat())
             }

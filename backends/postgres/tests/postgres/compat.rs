@@ -57,7 +57,11 @@ async fn released_logs_continue_after_a_restore_of_their_dump() {
 fn released_migrations_are_unchanged() {
     let lines: Vec<_> = migrations()
         .iter()
-        .map(|it| format!("{:x}  migrations/{}.sql", Sha256::digest(it.sql), it.name))
+        .map(|it| {
+            let digest: String =
+                Sha256::digest(it.sql).iter().map(|byte| format!("{byte:02x}")).collect();
+            format!("{digest}  migrations/{}.sql", it.name)
+        })
         .collect();
     let releases = [
         include_str!("../fixtures/1160061-migrations.sha256"),

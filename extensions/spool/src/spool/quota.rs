@@ -51,7 +51,7 @@ fn size(disk: &dyn Disk, path: &Path) -> u64 {
 impl Usage {
     fn reserve(&self, more: u64) -> io::Result<()> {
         let add = |bytes: u64| bytes.checked_add(more).filter(|sum| *sum <= self.bytes_max);
-        match self.bytes.fetch_update(Relaxed, Relaxed, add) {
+        match self.bytes.try_update(Relaxed, Relaxed, add) {
             Ok(_) => Ok(()),
             Err(_) => {
                 Err(io::Error::new(io::ErrorKind::QuotaExceeded, LimitReached(self.bytes_max)))
@@ -61,7 +61,7 @@ impl Usage {
 
     fn release(&self, less: u64) {
         let subtract = |bytes: u64| Some(bytes.saturating_sub(less));
-        let _ = self.bytes.fetch_update(Relaxed, Relaxed, subtract);
+        let _ = self.bytes.try_update(Relaxed, Relaxed, subtract);
     }
 }
 

@@ -66,7 +66,9 @@ fn released_migrations_are_unchanged() {
     let dialects = [("postgres", migrations::<Postgres>()), ("sqlite", migrations::<Sqlite>())];
     for (folder, migrations) in dialects {
         lines.extend(migrations.iter().map(|it| {
-            format!("{:x}  migrations/{folder}/{}.sql", Sha256::digest(it.sql), it.name)
+            let digest: String =
+                Sha256::digest(it.sql).iter().map(|byte| format!("{byte:02x}")).collect();
+            format!("{digest}  migrations/{folder}/{}.sql", it.name)
         }));
     }
     let releases = [

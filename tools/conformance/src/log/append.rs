@@ -242,7 +242,7 @@ pub async fn sequences_count_each_group_without_gaps(factory: &dyn LogFactory) {
     let info = log.info();
     let groups = ["a", "b", "c", "d", ""];
     // One partition per group, as a router would place them.
-    let place = |group: usize| Partition::new(group as u32 % info.partitions.get());
+    let place = |group: usize| Partition::new(group as u32 % info.partitions);
     let mut counts = [0; 5];
     for round in 0..20 {
         let groups_now = (0..=round % 7).map(|i| (round * 3 + i * i) % 5);

@@ -18,7 +18,7 @@ impl Bypass {
             0 if is_primary => Some(DIRECT),
             _ => Some(count + records),
         };
-        let before = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
+        let before = self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, next);
         before.ok().is_none_or(|count| count == 0 && is_primary)
     }
 

@@ -181,6 +181,7 @@ impl Connection {
     }
 
     fn open_queue(&self) -> Option<MutexGuard<'_, Queue>> {
-        Some(self.0.queue.lock().ignore_poison()).filter(|_| !self.is_closed())
+        let queue = self.0.queue.lock().ignore_poison();
+        (!self.is_closed()).then_some(queue)
     }
 }

@@ -83,7 +83,7 @@ impl Simulated {
     fn step(&mut self, table: &mut Table, partitions: u32, loses_answer: bool) -> bool {
         let Some(answer) = self.in_flight.take() else {
             let answer = table.renew(self.holdings.request(logs(partitions), false));
-            self.in_flight = Some(Some(answer).filter(|_| !loses_answer));
+            self.in_flight = Some((!loses_answer).then_some(answer));
             return false;
         };
         let (answer, now) =
