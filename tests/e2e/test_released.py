@@ -202,8 +202,8 @@ def build_release(name: str) -> Path:
     for program in release.sql_programs:
         shutil.copy(ROOT / f"tests/compat/generate/{program}.rs", examples)
     # The releases share their compiled dependencies. Cargo could take the crates of one for those of another.
-    for fingerprint in target.glob("debug/.fingerprint/procession*"):
-        shutil.rmtree(fingerprint)
+    for crate in target.glob("debug/build/procession*"):
+        shutil.rmtree(crate)
     selection = [f"--features=cli,{','.join(release.backends)}", *(f"--example={it}" for it in release.sql_programs)]
     return build("--workspace", *selection, tree=tree, target=target)
 

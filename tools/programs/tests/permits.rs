@@ -86,10 +86,10 @@ impl Run {
     }
 }
 
-/// `cargo test` builds the examples beside the tests.
+/// `cargo test` builds the examples into `examples`, and the tests below `build` beside it.
 fn program() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
-    let target = tests.parent().and_then(Path::parent).unwrap();
+    let target = tests.ancestors().find(|it| it.ends_with("build")).and_then(Path::parent).unwrap();
     let program = target.join("examples").join(format!("permits{}", std::env::consts::EXE_SUFFIX));
     assert!(
         program.exists(),
