@@ -19,20 +19,31 @@ pub(crate) async fn records(
     max: Budget,
 ) -> Result<Vec<Chunk>, Error> {
     shared.show_interest();
-    let mut is_refreshed = false;
+    let mut refreshed: Option<Vec<Offset>> = None;
     loop {
         let tick = shared.tick();
-        match fetch(shared, wants, max).await {
+        match (fetch(shared, wants, max).await, &refreshed) {
             // The handle then also knows the routing epoch of each record.
-            Ok(chunks) if shared.confirm(&chunks, tick).await => return Ok(chunks),
-            Ok(_) => {}
+            (Ok(chunks), _) if shared.confirm(&chunks, tick).await => return Ok(chunks),
+            (Ok(_), _) => {}
             // After a promotion, the first refresh moves the ends past every offset of the lost history.
-            Err(error) if error.kind() == ErrorKind::NotYetWritten && !is_refreshed => {}
-            Err(error) => return Err(error),
+            (Err(error), None) if error.kind() == ErrorKind::NotYetWritten => {}
+            // One server's ends never fall, so the refresh and the read have reached different servers.
+            (Err(error), Some(ends))
+                if error.kind() == ErrorKind::NotYetWritten && are_within(wants, ends) =>
+            {
+                return Err(Error::new(ErrorKind::Unavailable, shared.operation("read")).with_hint(
+                    "two servers have answered, as they can during a failover; if this lasts, make the address lead only to the primary",
+                ));
+            }
+            (Err(error), _) => return Err(error),
         }
-        shared.refresh_what_fits().await?;
-        is_refreshed = true;
+        refreshed = Some(shared.refresh_what_fits().await?);
     }
+}
+
+fn are_within(wants: &[Want], ends: &[Offset]) -> bool {
+    wants.iter().all(|it| ends.get(it.partition.get() as usize).is_some_and(|end| it.from <= *end))
 }
 
 pub(crate) async fn ends(shared: &Shared, at: Position) -> Result<Vec<Offset>, Error> {

@@ -1,9 +1,11 @@
 //! Lost replies, crashes, failovers, restores and poolers.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use procession_core::{
-    Commit, Committed, Epoch, ErrorKind, Key, Log, Offset, OffsetStore, Partition, Position, Record,
+    Budget, Commit, Committed, Epoch, ErrorKind, Key, Log, Offset, OffsetStore, Partition,
+    Position, Record, Want,
 };
 use procession_postgres::PostgresLog;
 use sqlx::PgPool;
@@ -160,6 +162,46 @@ async fn a_consumer_that_is_ahead_of_a_promoted_replica_misses_no_new_record() {
     let is_done = async || consumer.is_finished() || log.lag("billing").await.unwrap() == [0; 8];
     eventually("all is committed", is_done).await;
     assert!(!consumer.is_finished(), "{:?}", consumer.await);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_read_can_be_retried_if_its_statements_reach_both_servers_of_a_failover() {
+    let server = Server::start();
+    let proxy = Arc::new(Proxy::start(&server.url).await);
+    // The servers for the pool's next statements, each of which gets a new connection.
+    let next = Arc::new(Mutex::new(Vec::<String>::new()));
+    let hook = (Arc::clone(&proxy), Arc::clone(&next));
+    let options = PgPoolOptions::new().max_connections(1).before_acquire(move |_, _| {
+        let is_moved = hook.1.lock().unwrap().pop().map(|url| hook.0.point_at(&url)).is_some();
+        Box::pin(async move { Ok(!is_moved) })
+    });
+    let pool = options.connect(&proxy.url).await.unwrap();
+    let log = PostgresLog::open(&pool, "orders").partitions(1).await.unwrap();
+    let url = server.replicate();
+    let promoted = PgPool::connect(&url).await.unwrap();
+    execute(&promoted, "SELECT pg_promote()").await;
+    send(&log, 0..10).await;
+    let read = async |from| {
+        let (partition, max) = (Partition::new(0), Budget::MAX);
+        log.read(&[Want { partition, from, max }], max).await
+    };
+    let end = read(Offset::ZERO).await.unwrap()[0].next;
+    // The connection that waits for records stays with the old primary.
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT * FROM procession_log_changed%'";
+    eventually("it has connected", async || number(&pool, waiting).await == 1).await;
+
+    *next.lock().unwrap() = vec![url.clone(), server.url.clone(), url];
+    // It succeeds if housekeeping has reached the promoted server first.
+    if let Err(error) = read(end).await {
+        assert!(error.is_retryable(), "{error}");
+    }
+    commit(&promoted, &log, numbered(10..15)).await;
+    log.ends(Position::End).await.unwrap();
+    let chunk = read(end).await.unwrap().remove(0);
+    assert_eq!(chunk.records.len(), 5);
+    let beyond = read(Offset::new(chunk.next.get() + 1)).await;
+    assert_eq!(beyond.unwrap_err().kind(), ErrorKind::NotYetWritten);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
