@@ -164,7 +164,7 @@ async fn a_consumer_that_is_ahead_of_a_promoted_replica_misses_no_new_record() {
     assert!(!consumer.is_finished(), "{:?}", consumer.await);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs scripts/postgres"]
 async fn a_read_can_be_retried_if_its_statements_reach_both_servers_of_a_failover() {
     let server = Server::start();
@@ -191,11 +191,15 @@ async fn a_read_can_be_retried_if_its_statements_reach_both_servers_of_a_failove
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT * FROM procession_log_changed%'";
     eventually("it has connected", async || number(&pool, waiting).await == 1).await;
 
-    *next.lock().unwrap() = vec![url.clone(), server.url.clone(), url];
+    *next.lock().unwrap() = vec![url.clone(), server.url.clone(), url.clone()];
     // It succeeds if housekeeping has reached the promoted server first.
     if let Err(error) = read(end).await {
         assert!(error.is_retryable(), "{error}");
     }
+    // While both run, each moves its ends whenever the handle has seen a newer tick of the other.
+    next.lock().unwrap().clear();
+    proxy.point_at(&url);
+    server.run("pg_ctl -D data -m immediate -w stop");
     commit(&promoted, &log, numbered(10..15)).await;
     log.ends(Position::End).await.unwrap();
     let chunk = read(end).await.unwrap().remove(0);
