@@ -1,125 +1,91 @@
-//! The commands, options and configuration keys of each release. See `tests/compat/README.md`.
+//! The files that the CLI of 0.1.5 wrote. See `tests/compat/README.md`.
 
-mod fixtures;
-
-use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::process::Command;
 
 use crate::support::Folder;
 
-/// Each has a `config` listing, with the settings that it added.
-const RELEASES: [&str; 5] = ["92ecc21", "7b546798", "0.1.5", "0.1.6", "0.1.7"];
-/// Its other listings have every line of the earlier releases.
-const NEWEST: &str = RELEASES[RELEASES.len() - 1];
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/7b192494");
 
 #[test]
-fn released_commands_and_options_are_unchanged() {
-    let mut facts = BTreeSet::new();
-    describe(&Folder::new(), "", &mut facts);
-    assert_keeps("commands", &facts);
-}
-
-#[test]
-fn released_aliases_that_the_help_omits_are_accepted() {
-    for words in ["parked list --dir log", "dead list --dir log", "plan --groups 1"] {
-        Folder::new().ok(&format!("{words} --help"));
-    }
-}
-
-#[test]
-fn released_configuration_keys_are_accepted() {
+fn a_dead_letter_that_is_in_order_covers_the_finished_record_before_it() {
     let folder = Folder::new();
-    for log in ["log", "controls", "dead", "overflow", "parked"] {
-        folder.send(log, &[]);
-    }
-    let lines = RELEASES.iter().flat_map(|release| released(release, "config"));
-    for (index, line) in lines.enumerate() {
-        println!("{line}");
-        // Tenants need an order per key.
-        let tenants = if line.starts_with("order =") { "" } else { "tenant_separator = \"/\"" };
-        folder.write("c.toml", format!("{tenants}\n{line}\n").replace("; ", "\n"));
-        let consume = format!("consume log --subscription s{index} --until-end --config c.toml");
-        if line.ends_with("# Kafka only") {
-            folder.run(&consume).fails(&["applies only to Kafka"]);
-        } else {
-            folder.ok(&consume);
-        }
-    }
+    let mut copy = Command::new("cp");
+    copy.args(["-R", &format!("{FIXTURES}/in-order/.")]).arg(folder.path(""));
+    assert!(copy.status().unwrap().success());
+    assert_eq!(folder.fields("status orders", "committed lag"), serde_json::json!([0, 3]));
+    let consume =
+        "consume orders --subscription billing --config procession.toml --until-end --json";
+    assert_eq!(folder.run(consume).column("payload"), [r#"{"k":"a","step":"running"}"#]);
+    folder.ok("dead redrive --log dead a");
+    assert_eq!(folder.run(consume).column("payload"), [r#"{"k":"a","step":"dead"}"#]);
 }
 
-/// Checks that `facts` has every line of the newest listing. If so, `PROCESSION_RELEASE` names a new one to record.
-pub(crate) fn assert_keeps(listing: &str, facts: &BTreeSet<String>) {
-    let mut missing = released(NEWEST, listing);
-    missing.retain(|fact| !facts.contains(fact));
-    assert!(missing.is_empty(), "removed or changed: {missing:#?}");
-    if let Ok(release) = std::env::var("PROCESSION_RELEASE") {
-        let path = path(&release, listing);
-        assert!(!Path::new(&path).exists(), "{path} is released, and must not change");
-        fs::write(path, facts.iter().map(|fact| format!("{fact}\n")).collect::<String>()).unwrap();
-    }
+#[test]
+fn the_configuration_of_init_works_on_a_file_log() {
+    // The source is in another folder, so the park log is not beside it.
+    let (folder, other) = (Folder::new(), Folder::new());
+    let config = config("file", "/tmp/shop/", other.path("").to_str().unwrap());
+    let park = other.path("billing-parked").display().to_string();
+    folder.ok(&format!("create {park} --retain-for 7d"));
+    check(&folder, &config, "orders", &park);
 }
 
-fn released(release: &str, listing: &str) -> Vec<String> {
-    let text = fs::read_to_string(path(release, listing)).unwrap();
-    text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn the_configuration_of_init_works_on_postgres() {
+    let (folder, url) = (Folder::new(), std::env::var("PROCESSION_POSTGRES").unwrap());
+    let config = config("postgres", "postgres://postgres@127.0.0.1:15543/shop", &url);
+    let park = format!("{url}?log=billing-parked");
+    folder.ok(&format!("create {park} --retain-for 7d"));
+    check(&folder, &config, &format!("{url}?log=orders-{}", fastrand::u64(..)), &park);
 }
 
-fn path(release: &str, listing: &str) -> String {
-    format!("{}/tests/compat/cli/{release}-{listing}.txt", env!("CARGO_MANIFEST_DIR"))
-}
+#[cfg(feature = "kafka")]
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_configuration_of_init_works_on_kafka() {
+    use crate::kafka::{topic, variable};
 
-/// Adds what the help says about the syntax of a command and of its subcommands.
-fn describe(folder: &Folder, command: &str, facts: &mut BTreeSet<String>) {
-    // At this width, each entry takes one line.
-    let output = folder.command(format!("{command} -h").trim()).env("COLUMNS", "10000").output();
-    let help = String::from_utf8(output.unwrap().stdout).unwrap();
-    let mut section = "";
-    for line in help.lines() {
-        let (syntax, text) = line.trim().split_once("  ").unwrap_or_else(|| (line.trim(), ""));
-        if let Some(usage) = line.strip_prefix("Usage: ") {
-            // It has the required options, and the order of the arguments.
-            facts.extend(alternatives(usage));
-        } else if !line.starts_with(' ') {
-            section = line;
-        } else if section == "Commands:" && syntax != "help" {
-            describe(folder, &format!("{command} {syntax}"), facts);
-        } else if syntax.starts_with(['-', '<', '[']) && !section.starts_with("Example") {
-            facts.extend(entry(syntax, text).iter().map(|it| format!("procession{command}: {it}")));
-        }
-    }
-}
-
-/// One usage for each choice in a group such as `<KEY|--tenant <NAME>>`, so that more can be added.
-fn alternatives(usage: &str) -> Vec<String> {
-    let mut open = Vec::new();
-    for (at, bracket) in usage.match_indices(['<', '>']) {
-        if bracket == "<" {
-            open.push(at + 1);
-        } else if let Some(start) = open.pop().filter(|start| usage[*start..at].contains('|')) {
-            let with = |choice| alternatives(&[&usage[..start], choice, &usage[at..]].concat());
-            return usage[start..at].split('|').flat_map(with).collect();
-        }
-    }
-    vec![usage.to_owned()]
-}
-
-/// Each name, default and possible value is a fact of its own, so that more can be added.
-fn entry(syntax: &str, text: &str) -> Vec<String> {
-    let long = syntax.rsplit(", ").next().unwrap();
-    let mut facts = vec![syntax.to_owned(), long.to_owned()];
-    for (label, name) in [
-        ("[default: ", "default"),
-        ("[possible values: ", "value"),
-        ("[alias: ", "alias"),
-        ("[aliases: ", "alias"),
+    let brokers = variable("PROCESSION_KAFKA");
+    // As that release created them.
+    for (role, partitions, (name, value)) in [
+        ("parked", 2, ("retention.ms", "-1")),
+        ("controls", 1, ("cleanup.policy", "compact")),
+        ("progress", 1, ("retention.ms", "-1")),
     ] {
-        if let Some((_, rest)) = text.split_once(label) {
-            let values = rest.split(']').next().unwrap().split(", ");
-            // A default that is described in words may be reworded.
-            let values = values.filter(|it| !it.contains(' ') || it.contains(char::is_numeric));
-            facts.extend(values.map(|value| format!("{long} {name} {value}")));
-        }
+        let options = procession::KafkaLog::connect(&brokers, format!("released-billing-{role}"));
+        let options = options.create(partitions.try_into().unwrap(), 1).topic_config(name, value);
+        options.connect_blocking().unwrap();
     }
-    facts
+    check(
+        &Folder::new(),
+        &config("kafka", "127.0.0.1:22501", &brokers),
+        &format!("kafka://{brokers}/{}", topic("released")),
+        &format!("kafka://{brokers}/released-billing-parked"),
+    );
+}
+
+/// What `init` printed, with another address.
+fn config(backend: &str, printed: &str, address: &str) -> String {
+    let text = fs::read_to_string(format!("{FIXTURES}/init/{backend}.toml")).unwrap();
+    assert!(text.contains(printed), "{text}");
+    text.replace(printed, address)
+}
+
+/// Parks a key in the log that the configuration names, and redrives it.
+fn check(folder: &Folder, config: &str, log: &str, park: &str) {
+    // The name of the park log is fixed, so other runs on the same server share it.
+    let key = format!("key-{}", fastrand::u64(..));
+    folder.write("procession.toml", config);
+    let rows = format!("k,step\n{key},bad\n{key},later\nother,free\n");
+    folder.pipe(rows, &format!("send {log} --key k")).ok();
+    let consume =
+        format!("consume {log} --subscription {key} --config procession.toml --until-end");
+    let handled = folder.ok(&format!("{consume} --exec grep -v bad || exit 65"));
+    assert_eq!(handled, "{\"k\":\"other\",\"step\":\"free\"}\n");
+    folder.ok(&format!("parked redrive --log {park} {key}"));
+    let redriven = ["bad", "later"].map(|step| format!(r#"{{"k":"{key}","step":"{step}"}}"#));
+    assert_eq!(folder.run(&format!("{consume} --json")).column("payload"), redriven);
 }

@@ -1,4 +1,4 @@
-//! Opens copies of the file logs that the programs in `generate/` wrote with each release.
+//! Opens copies of the file logs that each release wrote.
 
 use std::fs;
 use std::ops::Range;

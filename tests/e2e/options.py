@@ -15,5 +15,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--kills", type=int, help="the kills in each test (default: the number that the soak uses)")
     protocols = ["cooperative", "eager", "consumer"]
     add("--protocol", choices=protocols, default=protocols[0], help="the group protocol in test_kill_wrap_topic.py")
-    add("--old", type=path, help="the built release for test_released.py; select that release with -k")
+    add("--old", type=path, help="a folder with the previous release, for test_released.py (default: build it)")
     add("--screenshot", type=path, help="the PNG file in which a test of test_page.py saves the page")

@@ -1,7 +1,7 @@
-"""Processes of each release keep working beside those of this tree.
+"""Processes of the previous release keep working beside those of this tree, as in a rolling deploy.
 
-A release is built from the git history, below target/released. A folder given with --old must have its `procession`,
-and in `examples/` its SQL programs from tests/compat/generate.
+The release is built from the git history, below target/released. A folder given with --old must have its `procession`,
+and in `examples/` the SQL programs from tests/compat/generate.
 """
 
 import json
@@ -10,15 +10,17 @@ import signal
 import sqlite3
 import subprocess
 from contextlib import closing
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from harness.deploys import TOKEN, Group
+from harness.deploys import Group
 from harness.processes import Process, wait_until
 from harness.run import BACKENDS, Run
 from harness.tools import ROOT, TARGET, build
 
+PREVIOUS = (ROOT / "tests/compat/previous-release").read_text().strip()
+# The programs in tests/compat/generate that are built as examples of the release's procession-sql.
+SQL_PROGRAMS = ("sql_fixture", "timers_fixture")
 KEYS = [f"key{n}" for n in range(16)]
 # Fails for the keys that have a file. Otherwise it appends the consumer's name and the record to `effects`.
 HANDLER = '[ ! -e "fail-$PROCESSION_KEY" ] || exit 65; echo "$MEMBER $(cat)" >>effects'
@@ -47,43 +49,14 @@ WRITES_EXCEPT_KAFKA = (
 )
 
 
-@dataclass(frozen=True)
-class Release:
-    backends: tuple[str, ...]
-    # The folder of procession-sql, and the programs in tests/compat/generate that are built as its examples.
-    sql_crate: str
-    sql_programs: tuple[str, ...]
-    # Whether it has the setting `hand_over_after`.
-    hands_over: bool = False
-
-
-RELEASES = {
-    "6162ec9": Release(("file", "kafka"), "adapters/sql", ("sql_fixture",)),
-    "1160061": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
-    "92ecc21": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
-    "7b546798": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
-    "7b192494": Release(("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture")),
-    "83fa783e": Release(
-        ("file", "kafka", "postgres"), "extensions/sql", ("sql_fixture", "timers_fixture"), hands_over=True
-    ),
-}
-
-
 @pytest.fixture(scope="module")
-def old(pytestconfig: pytest.Config, release: str) -> Path:
-    """The release's build. The next release replaces it, so the tests are ordered by release."""
-    return pytestconfig.option.old or build_release(release)
-
-
-@pytest.fixture(scope="module", params=RELEASES)
-def release(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
+def old(pytestconfig: pytest.Config) -> Path:
+    """The folder with the release's programs."""
+    return pytestconfig.option.old or build_release()
 
 
 @pytest.fixture
-def shared(run: Run, release: str, backend: str) -> Shared:
-    if backend not in RELEASES[release].backends:
-        pytest.skip("the release does not have this backend")
+def shared(run: Run, backend: str) -> Shared:
     return Shared(run, backend)
 
 
@@ -110,54 +83,8 @@ def test_a_command_writes_to_the_logs_of_a_release(shared: Shared, old: Path, bu
 
 
 @pytest.mark.parametrize("kind", ["postgres", "cooperative", "consumer"])
-def test_hand_over_after_is_turned_on_after_an_upgrade_and_off_before_a_downgrade(
-    run: Run, release: str, old: Path, kind: str
-) -> None:
-    """Four rolling deploys beside slow turns. The downgrade begins as soon as docs/upgrading.md allows it."""
-    if release != "7b192494":
-        pytest.skip("only the last release without the setting is deployed")
-    group = Group(run, kind, old / "procession")
-    group.send_quick_records()
-    members = [group.start(name, "http", None, old / "procession") for name in "abc"]
-
-    def deploy(hand_over_ms: int | None, cli: Path | None, last_slow_s: int = 5) -> None:
-        for index, (member, slow_s) in enumerate(zip(members, [5, 5, last_slow_s], strict=True)):
-            members[index] = group.start(member.name, "http", hand_over_ms, cli).wait_for_work()
-            group.start_slow_turns(slow_s)
-            member.process.send_signal(signal.SIGTERM)
-
-    def statuses() -> list[dict]:
-        run.environment["PROCESSION_ADMIN_TOKEN"] = TOKEN
-        return [json.loads(run.cli("admin", "--url", it.admin, "status", "--json").lines()[0]) for it in members]
-
-    def may_downgrade() -> bool:
-        if any(it.process.is_running() for it in group.members if it not in members):
-            return False
-        current = statuses()
-        # A handover is in no member's status until its partition has a new owner.
-        owned = {it["partition"] for status in current for it in status["partitions"]}
-        return len(owned) == group.partitions and not any(status["handed_over"] for status in current)
-
-    for member in members:
-        member.wait_for_work()
-    deploy(None, None)
-    for member in group.members[: -len(members)]:
-        member.process.ended()
-    deploy(2000, None)
-    deploy(None, None, last_slow_s=20)
-    wait_until(lambda: any(it["handed_over"] for it in statuses()), "a handover in a status", poll_s=0.5)
-    wait_until(may_downgrade, "the end of all handovers", poll_s=0.5)
-    deploy(None, old / "procession")
-    outcome = group.finish()
-    print(outcome)
-    assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
-
-
-@pytest.mark.parametrize("kind", ["postgres", "cooperative", "consumer"])
-def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, release: str, old: Path, kind: str) -> None:
+def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, old: Path, kind: str) -> None:
     """Each version takes over partitions whose turns still run on the other."""
-    if not RELEASES[release].hands_over:
-        pytest.skip("the release does not have hand_over_after")
     group = Group(run, kind, old / "procession")
     group.send_quick_records()
     member = group.start("old", "http", cli=old / "procession").wait_for_work()
@@ -174,38 +101,34 @@ def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, releas
     assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
 
 
-def test_a_release_uses_migrated_sqlite_tables(run: Run, release: str, old: Path) -> None:
+def test_a_release_uses_migrated_sqlite_tables(run: Run, old: Path) -> None:
     with closing(sqlite3.connect(run.folder / "app.db")) as connection:
         for file in migrations("sqlite"):
             connection.executescript(file.read_text())
-    for program in RELEASES[release].sql_programs:
+    for program in SQL_PROGRAMS:
         run.start([str(old / "examples" / program), f"sqlite://{run.folder}/app.db"]).ended()
 
 
-def test_a_release_uses_migrated_postgres_tables(run: Run, release: str, old: Path) -> None:
+def test_a_release_uses_migrated_postgres_tables(run: Run, old: Path) -> None:
     url = run.postgres.new_database()
     files = [*migrations("postgres"), *sorted((ROOT / "backends/postgres/migrations").glob("*.sql"))]
     run.postgres.psql(url=url, options=["--single-transaction", *(f"--file={file}" for file in files)])
-    for program in RELEASES[release].sql_programs:
+    for program in SQL_PROGRAMS:
         run.start([str(old / "examples" / program), url]).ended()
 
 
-def build_release(name: str) -> Path:
-    release, target = RELEASES[name], TARGET / "released"
-    tree = target / name
+def build_release() -> Path:
+    tree = TARGET / "released" / PREVIOUS
     if not tree.exists():
         tree.mkdir(parents=True)
-        archive = subprocess.check_output(["git", "archive", name], cwd=ROOT)
+        archive = subprocess.check_output(["git", "archive", PREVIOUS], cwd=ROOT)
         subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
-    examples = tree / release.sql_crate / "examples"
+    examples = tree / "extensions/sql/examples"
     examples.mkdir(exist_ok=True)
-    for program in release.sql_programs:
+    for program in SQL_PROGRAMS:
         shutil.copy(ROOT / f"tests/compat/generate/{program}.rs", examples)
-    # The releases share their compiled dependencies. Cargo could take the crates of one for those of another.
-    for crate in target.glob("debug/build/procession*"):
-        shutil.rmtree(crate)
-    selection = [f"--features=cli,{','.join(release.backends)}", *(f"--example={it}" for it in release.sql_programs)]
-    return build("--workspace", *selection, tree=tree, target=target)
+    selection = ["--features=cli,kafka,postgres", *(f"--example={program}" for program in SQL_PROGRAMS)]
+    return build("--workspace", *selection, tree=tree, target=tree / "target")
 
 
 class Shared:

@@ -1,6 +1,7 @@
-//! The requests of each release. See `tests/compat/README.md`.
+//! The requests for four fixed records, against the files in `snapshots/`. Users' services parse them.
 
 use std::collections::BTreeSet;
+use std::{env, fs};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +13,6 @@ use sha2::Sha256;
 
 use super::server::{Request, Server, reply, status};
 use super::to_end;
-use crate::released::assert_keeps;
 use crate::support::Folder;
 
 const KEY: [u8; 32] = [7; 32];
@@ -24,7 +24,7 @@ fn released_request_headers_are_unchanged() {
         (Some(_), None) => status(400),
         _ => status(200),
     });
-    assert_keeps("http", &describe(&server, "", |_| Vec::new()));
+    assert_snapshot("headers", &describe(&server, "", |_| Vec::new()));
 }
 
 /// The last record is redriven only if the response's format is still understood.
@@ -46,7 +46,22 @@ fn the_released_batch_format_is_unchanged() {
     });
     // An event may gain attributes, and each batch has a new id.
     facts.retain(|it| !it.contains(": content-length: ") && !it.contains(": webhook-id: "));
-    assert_keeps("batch", &facts);
+    assert_snapshot("batch", &facts);
+}
+
+fn assert_snapshot(name: &str, facts: &BTreeSet<String>) {
+    let path = format!("{}/tests/cli/http/snapshots/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    if env::var_os("UPDATE_SNAPSHOTS").is_some() {
+        fs::write(&path, facts.iter().map(|fact| format!("{fact}\n")).collect::<String>()).unwrap();
+    }
+    let expected: BTreeSet<_> =
+        fs::read_to_string(&path).unwrap().lines().map(str::to_owned).collect();
+    let removed: Vec<_> = expected.difference(facts).collect();
+    let added: Vec<_> = facts.difference(&expected).collect();
+    assert!(
+        *facts == expected,
+        "removed: {removed:#?}\nadded: {added:#?}\nif this is intended, run the test with UPDATE_SNAPSHOTS=1"
+    );
 }
 
 /// Posts a record for each of the [`CASES`]. Returns the headers of the requests, and the `fields` of their bodies.

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, PgPool};
 
 use crate::support::{Seen, commit, database, execute, number, numbered, read_all};
 
-/// What `postgres_log_fixture.rs` and `plain_tables_fixture.rs` wrote. Their comments describe it.
+/// `tests/compat/README.md` describes their contents.
 const SEGMENT_TABLES: &str = include_str!("../fixtures/1160061-logs.sql");
 const PLAIN_TABLES: [&str; 2] =
     [include_str!("../fixtures/92ecc21-logs.sql"), include_str!("../fixtures/7b546798-logs.sql")];
@@ -73,7 +73,6 @@ fn released_migrations_are_unchanged() {
     }
 }
 
-/// `tests/e2e/test_released.py` also runs release 6162ec9 on such a database.
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn the_migrations_neither_change_nor_lock_the_tables_of_a_release() {
