@@ -106,9 +106,9 @@ impl Driver {
 
     pub(super) fn join(self: &Arc<Self>, turn: Turn) -> Joined {
         let (id, extension) = (turn.id(), self.consumer.extension());
-        let (tenant, records) = (extension.tenant_of(&turn), turn.records().len());
+        let (tenant, records) = (extension.tenant_of(&turn), turn.record_count());
         let (turn, bytes) = self.cut_to_fit(turn, tenant.as_ref());
-        let cut_to = Some(turn.records().len()).filter(|it| *it < records).map(|it| it as u32);
+        let cut_to = Some(turn.record_count()).filter(|it| *it < records).map(|it| it as u32);
         if self.timeout.is_some() {
             extension.set_turn_waiting(id, true);
         }
@@ -130,12 +130,12 @@ impl Driver {
 
     /// Shortens the turn of a window until it fits into a call. Also returns its size.
     fn cut_to_fit(&self, mut turn: Turn, tenant: Option<&GroupKey>) -> (Turn, usize) {
-        let may_cut = |turn: &Turn| self.limits.counts_records && turn.records().len() > 1;
+        let may_cut = |turn: &Turn| self.limits.counts_records && turn.record_count() > 1;
         if may_cut(&turn) {
             turn = turn.into_first(lock(&self.state).queue.records_max(tenant));
         }
         loop {
-            let (bytes, records) = ((self.size_of)(&turn), turn.records().len());
+            let (bytes, records) = ((self.size_of)(&turn), turn.record_count());
             if bytes <= self.limits.bytes_max || !may_cut(&turn) {
                 return (turn, bytes);
             }
@@ -222,7 +222,9 @@ impl Driver {
         let may_begin = |turns: &[Turn], due| {
             extension.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
         };
-        let Some(turns) = state.queue.start(part, now, may_begin) else { return };
+        let Some(mut turns) = state.queue.start(part, now, may_begin) else { return };
+        // What `size_of` or an earlier call has read does not count.
+        turns.iter_mut().for_each(Turn::watch_reads);
         let (first, count) = (turns[0].id(), turns.len());
         let mut call = (self.handler)(turns).map(move |output| results_of(output, count)).boxed();
         if count == 1 {

@@ -96,8 +96,8 @@ impl Bulk {
     /// # Ok(()) }
     /// ```
     ///
-    /// Each turn has all records of its key in the window, so **read [`Turn::records`]**, and not only
-    /// [`Turn::payload`]. A call has at most `records_max` records.
+    /// Each turn has all records of its key in the window, as [`Turn::records`].
+    /// A call has at most `records_max` records.
     ///
     /// A window closes earlier when it takes half of the memory [`budget`](crate::ConsumerBuilder::budget), at the end
     /// under [`until_end`](crate::ConsumerBuilder::until_end), and a second after the first records of a newly assigned

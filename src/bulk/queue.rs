@@ -196,7 +196,7 @@ impl Queue {
     ) -> Ticket {
         let (Limits { turns_max, counts_records, bytes_max, .. }, history) =
             (self.limits, self.histories.of(&turn));
-        let records = if counts_records { turn.records().len() } else { 0 };
+        let records = if counts_records { turn.record_count() } else { 0 };
         let kind = match history {
             History { has_failed: true, .. } => LaneKind::Retry,
             History { turns_max: Some(_), .. } => LaneKind::Split,
@@ -375,7 +375,7 @@ impl Queue {
     /// The number of records in each turn that waits for a call or is in one.
     pub(super) fn turn_lengths(&self) -> impl Iterator<Item = usize> {
         self.entries.iter().filter_map(|(_, entry)| match entry {
-            Entry::In(_, turn) => Some(turn.records().len()),
+            Entry::In(_, turn) => Some(turn.record_count()),
             Entry::Ended(_) => None,
         })
     }
@@ -395,7 +395,7 @@ impl Queue {
     /// What these turns count for the ramp and for `turns_max`.
     fn size(&self, tickets: &[Ticket]) -> usize {
         match self.limits.counts_records {
-            true => tickets.iter().map(|it| self.turn(*it).records().len()).sum(),
+            true => tickets.iter().map(|it| self.turn(*it).record_count()).sum(),
             false => tickets.len(),
         }
     }
@@ -512,7 +512,7 @@ impl Queue {
             unreachable!("a part has no ended turns")
         };
         // The consumer repeats a failed batch in shorter turns.
-        if class.is_some_and(|it| it == Class::Transient || turn.records().len() > 1) {
+        if class.is_some_and(|it| it == Class::Transient || turn.record_count() > 1) {
             self.histories.set(&turn, history);
         } else {
             self.histories.finished(&turn);

@@ -154,7 +154,7 @@ fn a_record_in_the_middle_of_a_batch_has_all_its_attempts_whatever_the_head_has_
         let run = builder.run(move |turn: Turn| {
             let number = {
                 let mut seen = seen.lock().unwrap();
-                seen.push((turn.offset().get(), turn.attempt()));
+                seen.push((turn.records()[0].offset.get(), turn.attempt()));
                 seen.len()
             };
             async move {

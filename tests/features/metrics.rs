@@ -439,7 +439,10 @@ fn a_burst_is_thinned_in_the_histograms_but_not_in_the_counters() {
     let (world, recorder) = (Virtual::new(), recorder());
     let log = log_of(&world, 1, &["a"; 120_000]);
     let builder = subscribe(&world, &log, "burst").batch(1_000, Duration::ZERO).until_end();
-    let run = builder.run_local(async |_| Ok::<_, Failure>(()));
+    let run = builder.run_local(async |turn| {
+        assert!(!turn.records().is_empty());
+        Ok::<_, Failure>(())
+    });
     with_local_recorder(&recorder, || world.block_on(run)).unwrap();
     expect(
         &recorder,

@@ -214,6 +214,7 @@ fn batches_and_deliveries_name_their_log_also_after_the_consumer_has_ended() {
         let (mut deliveries, mut turns) = (builder.until_end().stream().unwrap(), Vec::new());
         while let Some(delivery) = deliveries.next().await {
             let delivery = delivery.unwrap();
+            assert_eq!(delivery.records().len(), 2);
             turns.push((delivery.log_name(), delivery.turn().clone()));
             delivery.ack().unwrap();
         }

@@ -235,7 +235,7 @@ impl Turn {
     /// A [`Corrupt`](crate::Class::Corrupt) failure whose source is the error of
     /// [`Record::decode`]. With `Json::wait_for_newer`, a newer version is [postponed](Failure::postpone) instead.
     pub fn decode<C: Codec + ?Sized>(&self, codec: &C) -> Result<C::Value, Failure> {
-        self.only_record().record.decode(codec).map_err(|error| failure_of(error, codec))
+        self.record().record.decode(codec).map_err(|error| failure_of(error, codec))
     }
 
     /// Decodes the records of the turn up to the first invalid one.

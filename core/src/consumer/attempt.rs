@@ -13,7 +13,7 @@ use tracing::span::EnteredSpan;
 use super::config::{Action, Config};
 use super::report::Warning;
 use crate::dead_letter::Cause;
-use crate::executor::{Rest, Turn, TurnId, Verdict};
+use crate::executor::{Reads, Rest, Turn, TurnId, Verdict};
 use crate::failure::{BoxError, Class, Failure};
 use crate::observe::TurnEnd;
 use crate::runtime::later;
@@ -36,6 +36,7 @@ pub(crate) struct Running {
     pub(crate) group: Option<GroupKey>,
     /// The offsets after the first. Kept apart so that a turn of one record allocates nothing.
     pub(crate) rest: Vec<Offset>,
+    pub(crate) reads: Reads,
     /// Boxed to keep a turn small when no subscriber wants its span.
     pub(crate) span: Option<Box<Span>>,
 }
@@ -88,10 +89,11 @@ impl Running {
             offset: turn.offset(),
             attempt: turn.attempt(),
             group: turn.group().cloned(),
-            rest: match turn.records() {
+            rest: match turn.peek_records() {
                 [] | [_] => Vec::new(),
                 [_, rest @ ..] => rest.iter().map(|stored| stored.offset).collect(),
             },
+            reads: turn.reads(),
             span: None,
         }
     }
@@ -102,9 +104,10 @@ impl Running {
         self.span.as_deref().map(|span| span.clone().entered())
     }
 
-    /// Every record succeeded.
-    pub(crate) const fn done(&self) -> Ended {
-        Ended::done(self.id, self.rest.len() + 1)
+    /// Every record that the handler has read succeeded.
+    #[inline]
+    pub(crate) fn done(&self) -> Ended {
+        Ended::done(self.id, self.reads.count(self.rest.len() + 1))
     }
 
     /// The first record that `failure` does not report as done has failed. `timed_retry` schedules its
@@ -169,8 +172,8 @@ impl Running {
     }
 
     /// Whether a batch has failed without naming a record, so that any of its records may be the cause.
-    pub(crate) const fn is_any_suspect(&self, failure: &Failure) -> bool {
-        !self.rest.is_empty() && !failure.names_record()
+    pub(crate) fn is_any_suspect(&self, failure: &Failure) -> bool {
+        !self.rest.is_empty() && !self.reads.is_only_head() && !failure.names_record()
     }
 
     /// The record that failed is never terminal, whatever count the handler gave.
@@ -221,7 +224,7 @@ impl Ended {
         Self { id, verdict: Verdict::again(at, false), end: TurnEnd::Cancelled, exhausted: None }
     }
 
-    /// A turn whose `records` have all succeeded.
+    /// A turn whose first `records` have succeeded. Any others run next.
     pub(crate) const fn done(id: TurnId, records: usize) -> Self {
         Self { id, verdict: Verdict::done(records as u32), end: TurnEnd::Done, exhausted: None }
     }

@@ -81,10 +81,14 @@ impl Events<'_> {
         for index in 0..=running.rest.len() as u32 {
             let spot = self.spot(running.offset_of(index), running.group.as_ref());
             let attempt = if index == 0 { running.attempt } else { 1 };
+            let done = index < ended.verdict.terminal;
             if index > 0 {
+                // The handler has not seen the records that a success leaves over.
+                if !done && ended.end == TurnEnd::Done {
+                    return;
+                }
                 self.observer.observe(&Observed::Began { holding, spot, attempt });
             }
-            let done = index < ended.verdict.terminal;
             let end = if done { TurnEnd::Done } else { ended.end };
             self.observer.observe(&Observed::Ended { holding, spot, attempt, end });
             if !done {

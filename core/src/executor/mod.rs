@@ -31,7 +31,7 @@ pub(crate) use rate::{Portion, RateLimiter, Spacing};
 pub use tenant::{TenantCounts, TenantLimits, TenantState, TenantStatus};
 pub(crate) use tenant::{TenantFailure, TenantOptions, tenant_reserve};
 pub(crate) use timeline::Timeline;
-pub(crate) use turn::Singly;
+pub(crate) use turn::{Reads, Singly};
 pub use turn::{Scope, Turn, TurnId};
 pub use window::OffsetWindow;
 

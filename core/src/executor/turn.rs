@@ -71,7 +71,8 @@ pub struct TurnId {
 ///
 /// A turn has one record unless [batching](crate::ChainsOptions::batch) is enabled. Accessors such
 /// as [`record`](Self::record) and [`payload`](Self::payload) refer to the first record, the
-/// *head*; a batch handler uses [`records`](Self::records).
+/// *head*; a batch handler uses [`records`](Self::records). A success finishes only what the handler has
+/// read: the head, or all records once it has asked for them. The others run next.
 ///
 /// To call a handler in a unit test, make a turn with [`Turn::from(record)`](Self::from).
 #[derive(Clone, Debug)]
@@ -83,8 +84,8 @@ pub struct Turn {
     lease: Option<NonZeroU64>,
     /// Set if the consumer has outputs.
     emitter: Option<Arc<Emitter>>,
-    /// In a batch, `payload` and `decode` set this flag, and the consumer then reports `BatchUnread`.
-    reads_only_head: Option<Arc<AtomicBool>>,
+    /// Whether the handler has asked for the records behind the head. Clones share it. `None` if nothing watches.
+    is_rest_read: Option<Arc<AtomicBool>>,
     records: OneOrMany<Stored>,
 }
 
@@ -112,7 +113,7 @@ impl Turn {
             log: LogUuid::from_u128(0),
             lease: None,
             emitter: None,
-            reads_only_head: None,
+            is_rest_read: None,
             records,
         }
     }
@@ -133,17 +134,35 @@ impl Turn {
         self.emitter = Some(emitter);
     }
 
-    pub(crate) fn report_head_reads(&mut self, flag: Arc<AtomicBool>) {
-        self.reads_only_head = Some(flag);
+    /// Counts the records behind the head as unread from now on. Call it just before the handler gets the turn.
+    #[doc(hidden)]
+    #[inline]
+    pub fn watch_reads(&mut self) {
+        if self.record_count() > 1 {
+            self.is_rest_read.get_or_insert_default().store(false, Relaxed);
+        }
     }
 
-    /// The head record, for accessors that ignore the rest of a batch. Sets `reads_only_head`.
+    /// The state of [`watch_reads`](Self::watch_reads), for whoever judges the turn after it is gone.
     #[inline]
-    pub(crate) fn only_record(&self) -> &Stored {
-        if let Some(flag) = &self.reads_only_head {
-            flag.store(true, Relaxed);
-        }
-        self.record()
+    pub(crate) fn reads(&self) -> Reads {
+        Reads(self.is_rest_read.clone())
+    }
+
+    /// The records, for the consumer's own use. This does not count as reading them.
+    #[inline]
+    pub(crate) const fn peek_records(&self) -> &[Stored] {
+        self.records.as_slice()
+    }
+
+    /// The turns for a handler that must get through all records: this one, and then each further record alone, if the
+    /// handler has read only the head. Take the next when the previous one has succeeded.
+    #[doc(hidden)]
+    pub fn until_read(mut self) -> impl Iterator<Item = Self> {
+        self.watch_reads();
+        let (reads, batch) = (self.reads(), (self.record_count() > 1).then(|| self.clone()));
+        let unread = batch.into_iter().filter(move |_| reads.is_only_head());
+        std::iter::once(self).chain(unread.flat_map(|batch| batch.singly().skip(1)))
     }
 
     /// Keeps only the head record. The others run again after the turn ends.
@@ -180,7 +199,7 @@ impl Turn {
             [one] => OneOrMany::One(record(one)),
             _ => OneOrMany::Many(positions.iter().map(record).collect()),
         };
-        Self { records, emitter: self.emitter.clone(), reads_only_head: None, ..*self }
+        Self { records, emitter: self.emitter.clone(), is_rest_read: None, ..*self }
     }
 
     /// The partition and group of the turn.
@@ -302,7 +321,7 @@ impl Turn {
         RecordId::new(self.log, self.partition().partition, self.offset())
     }
 
-    /// The identity of each of the [`records`](Self::records), in the same order.
+    /// The identity of each of the [`records`](Self::records), in the same order. This counts as reading them.
     pub fn record_ids(&self) -> impl ExactSizeIterator<Item = RecordId> + '_ {
         let partition = self.partition().partition;
         self.records().iter().map(move |stored| RecordId::new(self.log, partition, stored.offset))
@@ -325,13 +344,11 @@ impl Turn {
 
     /// The head record's payload, empty for a tombstone (see
     /// [`Record::payload`](crate::Record::payload) to tell the two apart).
-    ///
-    /// In a batch, read [`records`](Self::records) instead. This call then causes [a warning](crate::Warning::BatchUnread).
     #[must_use]
     #[inline]
     #[doc(alias = "value")]
     pub fn payload(&self) -> &[u8] {
-        self.only_record().payload()
+        self.record().payload()
     }
 
     /// The head record's headers.
@@ -342,9 +359,22 @@ impl Turn {
 
     /// All records of the turn: consecutive records of one scope, in offset order. They have the
     /// same key, except under [`Order::PerPartition`](crate::Order::PerPartition).
+    ///
+    /// After this call, on the turn or a clone, a success finishes all of them.
     #[must_use]
-    pub const fn records(&self) -> &[Stored] {
+    #[inline]
+    pub fn records(&self) -> &[Stored] {
+        if let Some(is_rest_read) = &self.is_rest_read {
+            is_rest_read.store(true, Relaxed);
+        }
         self.records.as_slice()
+    }
+
+    /// The number of [`records`](Self::records). This does not count as reading them, so use it in logs and middleware.
+    #[must_use]
+    #[inline]
+    pub const fn record_count(&self) -> usize {
+        self.peek_records().len()
     }
 
     /// Adds a record to those that are sent to `output` if this turn succeeds. It does not wait: the consumer sends the
@@ -354,7 +384,7 @@ impl Turn {
     /// own. The id depends on the subscription, the turn's record and the number of its earlier outputs, so it is the
     /// same when the turn is repeated. A record without a key goes to the partition of the turn's key.
     ///
-    /// In a batch, the output belongs to all records, and a repeat has the same id only if the batch is the same. If
+    /// In a batch that was read, the output belongs to all records, and a repeat has the same id only if the batch is the same. If
     /// only [part of the batch](Failure::after_first) succeeds, its records run again, one per turn. Prefer
     /// [`emit_for`](Self::emit_for) there.
     ///
@@ -370,7 +400,8 @@ impl Turn {
     /// - [`Closed`](ErrorKind::Closed) if the turn has ended.
     /// - The log's error, if it refused this output when the record last ran.
     pub fn emit(&self, output: &Output, record: Record) -> Result<(), Failure> {
-        self.emit_of(self.records(), output, record)
+        let read = self.reads().count(self.record_count());
+        self.emit_of(&self.peek_records()[..read], output, record)
     }
 
     /// Like [`emit`](Self::emit), for an output of `source`, which is one of the turn's [`records`](Self::records). It is
@@ -384,13 +415,14 @@ impl Turn {
         output: &Output,
         record: Record,
     ) -> Result<(), Failure> {
-        let Ok(at) = self.records().binary_search_by_key(&source.offset, |it| it.offset) else {
+        let records = self.peek_records();
+        let Ok(at) = records.binary_search_by_key(&source.offset, |it| it.offset) else {
             let error = Error::new(ErrorKind::Config, "emit an output").at_offset(source.offset);
             return Err(Failure::permanent(
                 error.with_hint("the source record is not in this turn"),
             ));
         };
-        self.emit_of(&self.records()[at..=at], output, record)
+        self.emit_of(&records[at..=at], output, record)
     }
 
     fn emit_of(&self, sources: &[Stored], output: &Output, record: Record) -> Result<(), Failure> {
@@ -399,9 +431,12 @@ impl Turn {
         emitter.and_then(|it| it.emit(origin, sources, output, record)).map_err(Failure::permanent)
     }
 
-    /// Splits the turn into one turn per record.
+    /// Splits the turn into one turn per record, which counts as reading them.
     pub(crate) fn singly(self) -> Singly {
-        let Self { id, claim, attempt, log, lease, emitter, records, .. } = self;
+        let Self { id, claim, attempt, log, lease, emitter, is_rest_read, records } = self;
+        if let Some(is_rest_read) = is_rest_read {
+            is_rest_read.store(true, Relaxed);
+        }
         Singly { id, claim, attempt, log, lease, emitter, records: records.into_iter() }
     }
 }
@@ -435,6 +470,24 @@ impl From<Record> for Turn {
     }
 }
 
+/// How much of a turn its handler has read.
+#[derive(Debug)]
+pub(crate) struct Reads(Option<Arc<AtomicBool>>);
+
+impl Reads {
+    /// Whether the turn is a batch of which the handler has not asked for more than the head.
+    #[inline]
+    pub(crate) fn is_only_head(&self) -> bool {
+        self.0.as_ref().is_some_and(|is_rest_read| !is_rest_read.load(Relaxed))
+    }
+
+    /// How many of the turn's first `records` were read.
+    #[inline]
+    pub(crate) fn count(&self, records: usize) -> usize {
+        if self.is_only_head() { 1 } else { records }
+    }
+}
+
 /// See [`Turn::singly`].
 #[derive(Debug)]
 pub(crate) struct Singly {
@@ -463,7 +516,7 @@ impl Iterator for Singly {
             log,
             lease,
             emitter,
-            reads_only_head: None,
+            is_rest_read: None,
             records: OneOrMany::One(record),
         })
     }

@@ -1,6 +1,9 @@
 //! Turns of several records that fail as a whole, with and without `Bulk`.
 
-use futures::FutureExt;
+use std::future::ready;
+
+use futures::future::try_join_all;
+use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use procession::{Order, Stored};
 
 use super::*;
@@ -54,7 +57,6 @@ fn only_the_record_that_fails_alone_reaches_the_policy() {
                 "{how} {is_bulk}"
             );
             assert!(turns_done < 30, "{how} {is_bulk}: {turns_done}");
-            assert_logged(0, &["batch_unread"]);
         }
     }
 }
@@ -71,15 +73,61 @@ fn a_failure_that_names_the_first_record_needs_no_search() {
 }
 
 #[test]
-fn a_handler_that_reads_only_the_first_payload_of_a_batch_is_reported() {
-    for (records, warnings) in [(1, 0), (5, 1)] {
-        let site = Site::new(1, records);
-        let run = site
-            .builder()
-            .batch(5, CALL)
-            .until_end()
-            .run(async |turn: Turn| str::from_utf8(turn.payload()).map(drop));
-        site.world.block_on(run).unwrap();
-        assert_logged(warnings, &["batch_unread"]);
+fn a_handler_that_reads_only_the_head_of_a_batch_gets_every_record() {
+    for interface in ["run", "stream", "ack", "bulk", "window"] {
+        let (site, seen) = (Site::new(3, 300), Arc::new(Mutex::new(Vec::new())));
+        let shared = Arc::clone(&seen);
+        let read = move |turn: &Turn| {
+            // Neither of these reads the batch.
+            assert!(turn.record_count() > 0 && !format!("{turn:?}").is_empty());
+            shared.lock().unwrap().push((turn.key().cloned(), turn.offset()));
+            ready(Ok::<_, Failure>(()))
+        };
+        let builder = site.builder().until_end();
+        let builder = if interface == "window" { builder } else { builder.batch(50, CALL) };
+        let consumer = builder.build().unwrap();
+        site.world.block_on(async {
+            match interface {
+                "run" => drop(consumer.run(move |turn| read(&turn)).await.unwrap()),
+                "stream" | "ack" => {
+                    let mut deliveries = consumer.stream();
+                    while let Some(delivery) = deliveries.try_next().await.unwrap() {
+                        if interface == "ack" {
+                            let result = read(&delivery).await;
+                            delivery.complete(result);
+                        } else {
+                            delivery.run(|turn| read(&turn)).await;
+                        }
+                    }
+                }
+                _ => {
+                    let bulk = match interface {
+                        "bulk" => Bulk::new(10),
+                        _ => Bulk::window(40, CALL),
+                    };
+                    let bulk = bulk.bytes_max(1000, |turn| turn.records().len());
+                    let call =
+                        move |turns: Vec<Turn>| try_join_all(turns.iter().map(&read)).map_ok(drop);
+                    bulk.run(consumer, call).await.unwrap();
+                }
+            }
+        });
+        let mut seen = seen.lock().unwrap().clone();
+        seen.sort_by(|a, b| a.0.cmp(&b.0));
+        assert_eq!(seen.len(), 300, "{interface}");
+        assert!(seen.is_sorted_by(|a, b| a < b), "{interface}");
     }
+}
+
+#[test]
+fn a_failure_of_a_handler_that_reads_only_the_head_belongs_to_the_head() {
+    let site = Site::new(1, 100);
+    let builder = site.builder().batch(100, CALL).on_exhausted(Policy::Skip).until_end();
+    let run = builder.run(async |turn: Turn| match turn.payload() {
+        b"60" => Err(Failure::permanent("bad")),
+        _ => Ok(()),
+    });
+    let Summary { records_done, records_skipped, turns_failed, .. } =
+        site.world.block_on(run).unwrap();
+    assert_eq!((records_done, records_skipped, turns_failed), (99, 1, 1));
 }

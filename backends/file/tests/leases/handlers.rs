@@ -46,6 +46,19 @@ fn failures_keep_their_class_and_a_panic_is_an_attempt() {
 }
 
 #[test]
+fn a_worker_that_reads_only_the_head_of_a_batch_gets_every_record() {
+    let site = Site::new([("a", "0"), ("a", "1"), ("a", "2")]);
+    let server = site.serve(site.subscribe().batch(10, Duration::ZERO), LONG);
+    let worker = site.worker(|it| it);
+    worker.expect("0", 1).send(Ok(())).unwrap();
+    worker.expect("1", 1).send(Err(Failure::transient("busy"))).unwrap();
+    worker.expect("1", 2).send(Ok(())).unwrap();
+    worker.expect("2", 1).send(Ok(())).unwrap();
+    worker.stop();
+    assert_eq!(server.stop().records_done, 3);
+}
+
+#[test]
 fn a_postponed_turn_spends_no_attempt_and_keeps_its_place() {
     let site = Site::new([("a", "0"), ("a", "1")]);
     let server = site.serve(site.subscribe().retry(procession_core::Retry::never()), LONG);

@@ -78,8 +78,9 @@ pub struct Delivery {
 impl Delivery {
     /// The engine counts it already.
     #[inline]
-    pub(crate) fn new(turn: Turn, engine: Arc<Engine>, cancellations: u64) -> Self {
+    pub(crate) fn new(mut turn: Turn, engine: Arc<Engine>, cancellations: u64) -> Self {
         let span = span::of_turn(&engine.config, &turn, None);
+        turn.watch_reads();
         observe(&engine.config, turn.claim(), |events| events.began(&Running::of(&turn)));
         let since =
             engine.options().turn_timeout.and_then(|_| engine.watch(None, &Running::of(&turn)));
@@ -114,13 +115,14 @@ impl Delivery {
         let _ = self.finish(result);
     }
 
-    /// Marks all records of the turn as done.
+    /// Marks the turn as done. Of a batch whose [`records`](Turn::records) were not read, only the head is done.
     ///
     /// # Errors
     /// If the [partition was lost or the stream dropped](Self#errors).
     #[inline]
     pub fn ack(mut self) -> Result<(), Error> {
-        self.judge(Ended::done(self.turn.id(), self.turn.records().len()))
+        let read = self.turn.reads().count(self.turn.record_count());
+        self.judge(Ended::done(self.turn.id(), read))
     }
 
     /// Marks the first `records` as done and the next one as failed. The rest stay at the head of

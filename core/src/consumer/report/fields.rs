@@ -65,7 +65,6 @@ impl<'a> WarningFields<'a> {
             Warning::StreamNotPolled { .. } => plain("stream_not_polled"),
             Warning::HandlerBlocks { .. } => plain("handler_blocks"),
             Warning::SettingIgnored { .. } => plain("setting_ignored"),
-            Warning::BatchUnread => plain("batch_unread"),
             Warning::BulkFailed { .. } => plain("bulk_failed"),
             Warning::BulkLimited { .. } => plain("bulk_limited"),
             Warning::NoWorkers => plain("no_workers"),

@@ -184,12 +184,6 @@ pub enum Warning {
         /// The name of the log.
         log: String,
     },
-    /// A handler has called `payload` or `decode` on a turn with several records. These read only the first record, but a
-    /// success finishes all. Reported once.
-    ///
-    /// Remedy: Read every record with `Turn::records` or `typed`, or remove `batch`. Seek back to run the records that
-    /// the handler has missed.
-    BatchUnread,
     /// The SQL inbox skipped a record because it has applied an event with the same id and another key. Reported once
     /// per claim.
     ///
@@ -948,7 +942,6 @@ impl Warning {
             | Self::ConsumerDropped { .. }
             | Self::StreamNotPolled { .. }
             | Self::HandlerBlocks { .. }
-            | Self::BatchUnread
             | Self::BulkFailed { .. }
             | Self::BulkLimited { .. }
             | Self::EndWaits { .. }

@@ -383,10 +383,6 @@ impl fmt::Display for Warning {
                 "the stream was not polled for {for_how_long:.0?}, which delays commits and handoffs; handle \
                  deliveries with `Delivery::run`, or set `runtime`"
             ),
-            Self::BatchUnread => f.write_str(
-                "the handler has read the first payload of a batch, but its success finishes all records of the \
-                 turn, so the others may be lost; loop over the turn's records",
-            ),
             Self::BulkFailed { error } => {
                 write!(f, "a call for several keys failed, and is repeated whole or in smaller parts: {error}")
             }

@@ -162,7 +162,7 @@ impl Chains {
         let (at, counted) = match rest {
             Rest::Again { at, counted } => (self.time.nanos(at), counted),
             Rest::Hold | Rest::Divert => (now, true),
-            // The verdict is inconsistent. Run the record again rather than lose it.
+            // A success has left records over, such as those that the handler has not read.
             Rest::Nothing => (now, false),
         };
         if rest == Rest::Hold && standalone {

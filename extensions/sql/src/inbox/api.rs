@@ -60,7 +60,8 @@ use crate::schema;
 /// end.
 ///
 /// # Batches
-/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`]. A
+/// A [batch](ConsumerBuilder::batch) is one transaction. A handler that does not call [`Turn::records`] is called for
+/// each record. A
 /// [timer](crate::Timers) starts a new transaction and call, because the records before it may cancel it.
 /// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
 /// fails. The handler's [`after_first`](procession_core::Failure::after_first) is not needed, and is ignored.

@@ -173,7 +173,7 @@ impl<DB: Database> Applier<DB> {
         // The application's `event_id` may panic for any record of a batch.
         let (key, marks) =
             catch_unwind(AssertUnwindSafe(|| self.marks(turn, turn.records()))).ok()?;
-        committer.join(turn, key, marks)?.run(|tx, new| handler(tx, with_only(turn, new))).await
+        committer.join(turn, key, marks)?.run(turn, handler).await
     }
 
     /// Applies the records that follow the first `before` of the turn.
@@ -273,7 +273,8 @@ impl<DB: Database> Applier<DB> {
             let new = within::<DB, _>(STATEMENT_TIMEOUT, hold_and_mark.map(Ok)).await;
             let (new, duplicates, timer) = new.map_err(|error| outage(MARK, error))??;
             if !new.is_empty() {
-                let handled = backend.unless_idle(idle_timeout, handler(tx, with_only(turn, &new)));
+                let handled =
+                    backend.unless_idle(idle_timeout, handle(handler, tx, with_only(turn, &new)));
                 handled.await.ok_or(Stop::Idle)?.map_err(classify)?;
             }
             // Deferred triggers and a synchronous standby can take any time.
@@ -311,6 +312,18 @@ impl<DB: Database> Applier<DB> {
 
 #[cfg(feature = "metrics")]
 const DUPLICATES: &str = "procession.inbox.duplicates";
+
+/// All records of `turn` have marks in `tx`, so the handler is called again for those that it has not read.
+pub(super) async fn handle<DB: Database>(
+    handler: &dyn InboxHandler<DB>,
+    tx: &mut Transaction<'static, DB>,
+    turn: Turn,
+) -> Result<(), BoxError> {
+    for part in turn.until_read() {
+        handler(tx, part).await?;
+    }
+    Ok(())
+}
 
 /// The turn with only the records at `offsets`, which are ascending and not empty.
 pub(super) fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {

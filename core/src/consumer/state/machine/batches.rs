@@ -1,12 +1,9 @@
 //! Handles turns of several records, and turns that share a call of a bulk handler.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::State;
 use crate::consumer::attempt::Running;
-use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::short_turns::FailedBatch;
 use crate::executor::{ExtendedExecutor, Order, Scope, Turn, TurnId};
@@ -39,19 +36,6 @@ impl State {
         match self.short_turns.records_max(&scope, turn.claim(), turn.offset()) {
             Some(count) => turn.into_first(count),
             None => turn,
-        }
-    }
-
-    /// Warns once if a handler has treated a batch like a single record, and watches the `started` turns for that.
-    #[inline]
-    pub(super) fn watch_batches(&mut self, started: &mut [Turn], effects: &mut Effects) {
-        let Some(flag) = &self.reads_only_head else { return };
-        if flag.load(Relaxed) {
-            self.reads_only_head = None;
-            return effects.warnings.push(Warning::BatchUnread);
-        }
-        for turn in started.iter_mut().filter(|it| it.records().len() > 1) {
-            turn.report_head_reads(Arc::clone(flag));
         }
     }
 

@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 use futures::FutureExt;
 use futures::channel::oneshot::{Receiver, Sender, channel};
 use futures::future::{Either, select};
-use procession_core::{BoxError, BoxFuture, Offset};
-use sqlx::Transaction;
+use procession_core::{Offset, Turn};
 
 use crate::database::Database;
+use crate::inbox::apply::{InboxHandler, handle, with_only};
 use crate::inbox::transaction::TurnTransaction;
 
 /// The turn's end.
@@ -40,19 +40,17 @@ pub(super) fn pair<DB: Database>() -> (Ticket<DB>, Participant<DB>) {
 }
 
 impl<DB: Database> Ticket<DB> {
-    /// Calls `handler` with the offsets of the new records, if there are any. Returns the number of duplicates if the
+    /// Calls `handler` with the new records of `turn`, if there are any. Returns the number of duplicates if the
     /// turn is known to be committed.
     pub(in crate::inbox) async fn run(
         mut self,
-        handler: impl for<'t> FnOnce(
-            &'t mut Transaction<'static, DB>,
-            &[Offset],
-        ) -> BoxFuture<'t, Result<(), BoxError>>
-        + Send,
+        turn: &Turn,
+        handler: &dyn InboxHandler<DB>,
     ) -> Option<u64> {
         if let Ok(Loan { mut open, new, back }) = self.loan.await {
             let succeeded = {
-                let handled = AssertUnwindSafe(async { handler(open.parts().0, &new).await });
+                let handled =
+                    AssertUnwindSafe(handle(handler, open.parts().0, with_only(turn, &new)));
                 let handled = pin!(handled.catch_unwind());
                 matches!(select(&mut self.committed, handled).await, Either::Right((Ok(Ok(())), _)))
             };

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use procession_core::{ErrorKind, Failure, Letters, Offset, Policy, Record};
+use procession_core::{ErrorKind, Failure, Letters, Offset, Policy, Record, Turn};
 use procession_memory::MemoryLog;
 use procession_sql::Inbox;
 
@@ -20,6 +20,22 @@ crate::on_each_database! {
             assert_eq!((effects(&db.pool).await.len(), inbox.duplicates()), (2, 2));
             drain(&inbox, log.subscribe("other").until_end()).await;
             assert_eq!((effects(&db.pool).await.len(), inbox.duplicates()), (4, 2));
+        }
+
+        async fn a_handler_that_reads_only_the_head_of_a_batch_applies_every_record() {
+            for is_shared in [false, true] {
+                let db = test_db().await;
+                let payloads = Vec::from_iter((0..40).map(|number| number.to_string()));
+                let records = payloads.iter().map(|it| Record::new((it.len() % 2).to_string(), it.clone()));
+                let (inbox, log) = (setup(&db.pool).await, log_of(records).await);
+                let inbox = if is_shared { inbox.group_commit(Duration::from_secs(10)) } else { inbox };
+                inbox.run(batches(once(&log)), |tx, turn| {
+                    insert(tx, Turn::from(turn.record().record.clone()))
+                }).await.unwrap();
+                let mut applied = effects(&db.pool).await;
+                applied.sort_by_key(String::len);
+                assert_eq!(applied, payloads);
+            }
         }
 
         async fn a_handler_that_leaks_a_savepoint_fails_only_its_own_record() {
