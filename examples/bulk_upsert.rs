@@ -6,7 +6,7 @@
 //!
 //! With the arguments `LOG PARK_LOG`, it reads your log instead. Payloads look like `{"level": 7, "version": 3}`.
 
-use procession::{AnyLog, BoxError, Bulk, CircuitBreaker, Failure, Policy, Record, Turn};
+use procession::{AnyLog, BoxError, Bulk, Failure, Policy, Record, Turn};
 use sqlx::PgPool;
 use sqlx::postgres::PgConnectOptions;
 
@@ -39,12 +39,7 @@ async fn main() -> Result<(), BoxError> {
         _ => return Err("usage: bulk_upsert [LOG PARK_LOG]".into()),
     };
     // Plain `subscribe`, because the park log is an argument. `subscribe_for_production` creates its own.
-    let consumer = log
-        .subscribe("stock")
-        .on_exhausted(Policy::park(parked))
-        .circuit_breaker(CircuitBreaker::default())
-        .until_end()
-        .build()?;
+    let consumer = log.subscribe("stock").on_exhausted(Policy::park(parked)).until_end().build()?;
     let summary = Bulk::new(500).run(consumer, move |turns| upsert(pool.clone(), turns)).await?;
     println!("{} records written, {} parked", summary.records_done, summary.records_parked);
     Ok(log.close().await?)

@@ -33,7 +33,8 @@ impl Replica {
     }
 
     fn run(builder: ConsumerBuilder) -> Self {
-        let consumer = builder.drain_within(Duration::from_millis(100)).build().unwrap();
+        let consumer =
+            builder.circuit_breaker(None).drain_within(Duration::from_millis(100)).build().unwrap();
         let handle = consumer.handle();
         let server = Admin::new(handle.clone()).token("secret").serve("127.0.0.1:0").unwrap();
         let (done, is_fixed) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::<AtomicBool>::default());

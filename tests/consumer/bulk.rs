@@ -14,6 +14,7 @@ use procession::{
     Output, Policy, Retry, Summary, Turn,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 
 use crate::common::ms;
 use crate::logs::{assert_logged, capture};
@@ -408,7 +409,7 @@ impl Site {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        self.log.subscribe("test").seed(1).runtime(self.world.clone()).workers(1)
+        self.log.subscribe("test").count_attempts().seed(1).runtime(self.world.clone()).workers(1)
     }
 
     fn parking(&self) -> ConsumerBuilder {

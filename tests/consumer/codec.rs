@@ -16,6 +16,7 @@ use procession::{
 };
 use procession_core::Json;
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -30,7 +31,8 @@ static ORDERS: Json<Order> = Json::new();
 
 fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
     let retry = Retry::exponential().without_jitter();
-    let builder = ConsumerBuilder::new("test", log.clone(), store.clone()).retry(retry);
+    let builder =
+        ConsumerBuilder::new("test", log.clone(), store.clone()).count_attempts().retry(retry);
     builder.runtime(world.clone()).workers(1).until_end()
 }
 
@@ -274,6 +276,7 @@ fn a_handler_of_one_value_is_given_every_record_of_a_batch_and_none_twice() {
         };
         if blocking {
             let builder = ConsumerBuilder::new("test", log, store)
+                .circuit_breaker(None)
                 .retry(Retry::exponential().initial(Duration::from_millis(1)))
                 .batch(6, Duration::ZERO)
                 .until_end();

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt;
 use procession::{Budget, Chains, ConsumerBuilder, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::common::{builder, long_back_off, ms, run_during};
 use crate::custom_executor::CountsLookups;
@@ -17,6 +18,7 @@ const SHARE: Budget = Budget::new(12_500, 8 << 20);
 
 fn consumer_of(world: &Virtual, log: &Metered) -> ConsumerBuilder {
     ConsumerBuilder::new("test", log.clone(), MemoryStore::new())
+        .count_attempts()
         .runtime(world.clone())
         .budget(SHARE)
 }

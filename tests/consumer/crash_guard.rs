@@ -24,6 +24,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::support::{Ledger, SimulatedProcess, Virtual, fill, round_robin};
 
@@ -54,6 +55,7 @@ impl Disk {
 
     fn builder(&self) -> ConsumerBuilder {
         ConsumerBuilder::new("test", self.log.clone(), self.store.clone())
+            .count_attempts()
             .retry(Retry::exponential().attempts(ATTEMPTS))
             .until_end()
             .guarded()
@@ -315,7 +317,10 @@ fn abort_at_a_record(folder: &Path) {
     let effects = effects.unwrap();
     let error = block_on(async {
         let log = FileLog::open(folder.join("log")).await.unwrap();
-        let builder = log.subscribe("test").retry(Retry::exponential().attempts(ATTEMPTS));
+        let builder = log
+            .subscribe("test")
+            .circuit_breaker(None)
+            .retry(Retry::exponential().attempts(ATTEMPTS));
         let run = builder.until_end().guarded().run_local(|turn: Turn| {
             let mut effects = &effects;
             async move {

@@ -11,6 +11,7 @@ use procession::{
     Letters, Log, Offset, OutOfRange, Partition, Policy, Retry, Runtime, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::common::{long_back_off, ms, run_during};
 use crate::support::hooked::Hooked;
@@ -51,6 +52,7 @@ impl Site {
     fn builder(&self, log: impl Log + 'static) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
         ConsumerBuilder::new("test", log, MemoryStore::new())
+            .count_attempts()
             .runtime(self.world.clone())
             .workers(1)
             .budget(BUDGET)
@@ -225,8 +227,9 @@ fn a_restart_beside_stuck_keys_reads_few_finished_records() {
             |n| if n % 5_000 == 0 { format!("stuck/{n}") } else { format!("healthy/{}", n % 100) };
         world.block_on(fill(log.clone(), (0..20_000).map(|n| (key(n), String::new()))));
         let run = || {
-            let mut builder =
-                ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone());
+            let mut builder = ConsumerBuilder::new("test", log.clone(), store.clone())
+                .count_attempts()
+                .runtime(world.clone());
             if has_tenants {
                 builder = builder.tenant("one", |_| Some("all".into()));
             }

@@ -9,6 +9,7 @@ use futures::future::join;
 use procession::{
     ConsumerBuilder, Failure, FileLog, Letters, Log, Policy, Retry, Summary, TenantLimits, Turn,
 };
+use procession_testkit::CountAttempts;
 use procession_testkit::{eventually, sleep};
 
 use crate::common::ms;
@@ -41,7 +42,7 @@ on_each_backend!(failing_keys, busy_keys, a_long_redrive, a_hot_key_and_a_resize
 
 fn file_log(path: &std::path::Path) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     let log = block_on(FileLog::open(path).partitions(1).into_future()).unwrap();
-    (Arc::new(log.clone()), Box::new(move || log.subscribe("test")))
+    (Arc::new(log.clone()), Box::new(move || log.subscribe("test").count_attempts()))
 }
 
 #[cfg(feature = "kafka")]
@@ -54,7 +55,7 @@ fn topic(name: &str) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     // By default, members notice added partitions only after five minutes.
     let options = options.set("topic.metadata.refresh.interval.ms", "500");
     let log = options.connect_blocking().unwrap();
-    (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str())))
+    (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str()).count_attempts()))
 }
 
 /// Counts the turns of the backlog, whose keys begin with `g`, and those of the other keys.

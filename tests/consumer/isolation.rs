@@ -12,6 +12,7 @@ use procession::{
     Partition, PartitionId, Policy, Position, Retry, Stall, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::common::{builder, long_back_off, ms, progress_of, run_during};
 use crate::support::hooked::Hooked;
@@ -61,6 +62,7 @@ impl Site {
     fn builder_on(&self, log: impl Log + 'static) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
         ConsumerBuilder::new("test", log, self.store.clone())
+            .count_attempts()
             .runtime(self.world.clone())
             .workers(1)
             .budget(BUDGET)

@@ -20,6 +20,7 @@ fn a_chunk_that_arrives_right_after_the_rejected_record_moves_no_progress() {
     let claim = Arc::new(OnceLock::new());
     let assigned = Arc::clone(&claim);
     let run = (builder(&world, &log, &store).membership(spy.clone()))
+        .absent_key(AbsentKey::Reject)
         .on_assigned(move |claims| _ = assigned.set(claims[0]))
         .run_local(async |_| Ok::<_, Failure>(()));
     // Kafka's poll thread delivers chunks while the consumer's own task does not run.

@@ -17,6 +17,7 @@ mod codec;
 mod control;
 mod cost;
 mod crash_guard;
+mod defaults;
 mod delay;
 mod edges;
 mod endings;

@@ -9,6 +9,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_ordercheck::{Checker, Event, Options, Recorder, Report, Sent, Verdict, parse};
+use procession_testkit::CountAttempts;
 
 use crate::support::{Virtual, round_robin};
 
@@ -53,6 +54,7 @@ fn a_batch_is_told_as_turns_one_after_the_other_up_to_the_first_that_failed() {
     runtime.block_on(async {
         send_all(&log, &recorder, 1, 4).await;
         let consumer = ConsumerBuilder::new("main", log, MemoryStore::new())
+            .count_attempts()
             .runtime(runtime.clone())
             .batch(4, Duration::ZERO)
             .until_end()
@@ -104,6 +106,7 @@ fn deliveries_are_told_with_the_verdict_that_counted() {
     runtime.block_on(async move {
         send_all(&log, &recorder_in, 5, 5).await;
         let mut deliveries = ConsumerBuilder::new("main", log, MemoryStore::new())
+            .circuit_breaker(None)
             .runtime(runtime_in)
             .retry(Retry::default())
             .observer(recorder_in.member("m1"))

@@ -17,6 +17,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::common::{builder, ms, run_during};
 use crate::support::Virtual;
@@ -417,7 +418,7 @@ fn records_that_are_read_again_from_a_file_log_keep_their_extracted_key() {
     assert!(log.info().rereadable);
     let (extractions, seen) = (Arc::new(AtomicU64::new(0)), RefCell::new(Vec::new()));
     let count = Arc::clone(&extractions);
-    let builder = log.subscribe("test").ordering_key("prefix", move |record| {
+    let builder = log.subscribe("test").count_attempts().ordering_key("prefix", move |record| {
         count.fetch_add(1, Ordering::SeqCst);
         prefix(record)
     });

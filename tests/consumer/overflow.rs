@@ -12,6 +12,7 @@ use procession::{
     Position, Retry, SeekTo, SubscriptionOffsets, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::common::{long_back_off, ms, progress_of, run_during};
 use crate::support::hooked::{Call, Hooked, Unanswered};
@@ -80,7 +81,9 @@ impl Site {
     }
 
     fn without_overflow(&self) -> ConsumerBuilder {
-        self.configure(ConsumerBuilder::new("test", self.log.clone(), self.limited_store()))
+        self.configure(
+            ConsumerBuilder::new("test", self.log.clone(), self.limited_store()).count_attempts(),
+        )
     }
 
     fn builder(&self) -> ConsumerBuilder {
@@ -461,7 +464,7 @@ fn with_hidden_limit(site: &Site, bytes_max: usize) -> ConsumerBuilder {
             Ok(results)
         })
     });
-    site.configure(ConsumerBuilder::new("test", site.log.clone(), store))
+    site.configure(ConsumerBuilder::new("test", site.log.clone(), store).count_attempts())
 }
 
 #[test]

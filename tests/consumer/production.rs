@@ -159,7 +159,10 @@ fn the_advice_for_a_record_without_a_key_works_with_a_park_log() {
     let folder = tempfile::tempdir().unwrap();
     let log = source(folder.path(), [Record::new("a", "1"), keyless("2")]);
     let parked = MemoryLog::new(1);
-    let builder = || log.subscribe("billing").on_exhausted(Policy::park(parked.clone()));
+    let builder = || {
+        let builder = log.subscribe("billing").absent_key(AbsentKey::Reject);
+        builder.on_exhausted(Policy::park(parked.clone()))
+    };
     let error = run(builder()).unwrap_err().to_string();
     assert!(error.contains(r#"set `absent_key` to "serial""#), "{error}");
     let settings = toml::from_str(r#"absent_key = "serial""#).unwrap();

@@ -15,6 +15,7 @@ use procession::{
     SkippedRecord, Timestamp, Turn,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 
 use crate::common::{ms, run_during};
 use crate::support::{Virtual, fill, round_robin};
@@ -28,7 +29,7 @@ fn log_of(partitions: u32, records: impl IntoIterator<Item = (String, String)>) 
 }
 
 fn builder(world: &Virtual, log: &MemoryLog) -> ConsumerBuilder {
-    log.subscribe("test").runtime(world.clone()).workers(1)
+    log.subscribe("test").count_attempts().runtime(world.clone()).workers(1)
 }
 
 /// Runs to the end, and returns the offsets that ran, sorted.

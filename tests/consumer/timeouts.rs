@@ -12,6 +12,7 @@ use futures::executor::block_on;
 use procession::{ConsumerBuilder, Error, ErrorKind, Offset, Retry, Turn, Warning};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_ordercheck::Recorder;
+use procession_testkit::CountAttempts;
 
 use crate::support::{Ledger, Virtual, fill, round_robin};
 
@@ -30,6 +31,7 @@ fn filled(groups: usize, count: usize) -> MemoryLog {
 
 fn builder(world: &Virtual, log: MemoryLog) -> ConsumerBuilder {
     ConsumerBuilder::new("test", log, MemoryStore::new())
+        .count_attempts()
         .runtime(world.clone())
         .workers(1)
         .retry(Retry::exponential().without_jitter())
@@ -154,7 +156,8 @@ fn a_turn_that_blocks_its_thread_is_told_of_once_by_somebody_else_and_ends_as_it
     let (tell, told) = mpsc::channel();
     let told = Mutex::new(told);
     let tell = Mutex::new(tell);
-    let builder = ConsumerBuilder::new("test", filled(2, 4), MemoryStore::new()).until_end();
+    let builder =
+        ConsumerBuilder::new("test", filled(2, 4), MemoryStore::new()).count_attempts().until_end();
     let run = builder
         .turn_timeout(ms(20))
         .on_warning(move |warning| {
@@ -224,7 +227,9 @@ fn a_delivery_that_is_held_for_too_long_is_told_of_once_and_never_taken_away() {
 fn nothing_is_waited_for_while_nothing_runs() {
     let world = Virtual::new();
     let log = filled(2, 4);
-    let builder = ConsumerBuilder::new("test", log, MemoryStore::new()).runtime(world.clone());
+    let builder = ConsumerBuilder::new("test", log, MemoryStore::new())
+        .count_attempts()
+        .runtime(world.clone());
     let run = builder.turn_timeout(ms(700)).run(|_| async { Ok::<_, Error>(()) });
     // It has nothing to do, and nobody ends it: a clock that finds no timer to jump to says so.
     let asleep = catch_unwind(AssertUnwindSafe(|| world.block_on(run))).unwrap_err();

@@ -11,6 +11,7 @@ use procession::{
     OffsetStore, Order, OutOfRange, Partition, Position, Progress, Record, Retry, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::hooked::Hooked;
 use crate::support::{self, Ledger, Virtual, fill, round_robin};
@@ -20,7 +21,10 @@ fn ms(millis: u64) -> Duration {
 }
 
 pub(crate) fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
-    ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone()).workers(1)
+    ConsumerBuilder::new("test", log.clone(), store.clone())
+        .count_attempts()
+        .runtime(world.clone())
+        .workers(1)
 }
 
 pub(crate) fn filled(world: &Virtual, partitions: u32, groups: usize, count: usize) -> MemoryLog {
@@ -369,6 +373,7 @@ fn a_plain_function_runs_on_its_threads_in_order_and_panics_and_failures_are_tri
         fill(log.clone(), round_robin(20, 1000)).await;
         let (ledger, wide) = (ledger.clone(), Arc::clone(&widest));
         ConsumerBuilder::new("test", log.clone(), store.clone())
+            .circuit_breaker(None)
             .retry(Retry::exponential().initial(ms(1)))
             .until_end()
             .run_blocking(4, move |turn| {
@@ -407,6 +412,7 @@ fn a_shutdown_of_blocking_threads_counts_what_still_runs_and_the_next_member_wai
         fill(log.clone(), round_robin(1, 2)).await;
         let make = || {
             ConsumerBuilder::new("test", log.clone(), store.clone())
+                .count_attempts()
                 .membership(membership.clone())
                 .drain_within(ms(1))
         };

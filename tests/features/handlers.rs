@@ -11,6 +11,7 @@ use procession::{
     Turn, Warning,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 use procession_tokio::Tokio;
 use tokio::time::{Instant, sleep};
 
@@ -148,7 +149,11 @@ async fn consumer(records: usize) -> ConsumerBuilder {
 }
 
 fn subscribe(log: &MemoryLog) -> ConsumerBuilder {
-    log.subscribe("billing").runtime(Tokio::current()).on_exhausted(Policy::Skip).until_end()
+    log.subscribe("billing")
+        .count_attempts()
+        .runtime(Tokio::current())
+        .on_exhausted(Policy::Skip)
+        .until_end()
 }
 
 /// Runs the consumer and counts the failed attempts.

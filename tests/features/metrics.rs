@@ -14,6 +14,7 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin};
@@ -56,7 +57,11 @@ fn log_of(world: &Virtual, partitions: u32, keys: &[&str]) -> MemoryLog {
 
 /// Member numbers are per process, so each test has its own subscription.
 fn subscribe(world: &Virtual, log: &MemoryLog, name: &str) -> ConsumerBuilder {
-    log.subscribe(name).runtime(world.clone()).workers(1).drain_within(Duration::ZERO)
+    log.subscribe(name)
+        .count_attempts()
+        .runtime(world.clone())
+        .workers(1)
+        .drain_within(Duration::ZERO)
 }
 
 /// Runs the consumer until `script` is over, then shuts it down. The key says what the handler does.

@@ -14,6 +14,7 @@ use procession::{
     ConsumerBuilder, Error, Failure, FileLog, Log, Policy, Producer, Record, Retry, Turn,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 use procession_tokio::Tokio;
 use tracing::{Instrument, info, info_span};
 use tracing_subscriber::layer::SubscriberExt;
@@ -82,7 +83,7 @@ async fn log_with(name: &str, records: impl IntoIterator<Item = Record>) -> Cons
     for record in records {
         log.producer().send(record).await.unwrap();
     }
-    log.subscribe("billing").until_end()
+    log.subscribe("billing").count_attempts().until_end()
 }
 
 fn two_keys() -> [Record; 2] {

@@ -13,6 +13,7 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 use procession_testkit::InletSpy;
 
 use crate::common::ms;
@@ -249,7 +250,8 @@ impl Site {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        let (builder, process) = (self.log.subscribe("test").seed(1), self.process.clone());
+        let (builder, process) =
+            (self.log.subscribe("test").count_attempts().seed(1), self.process.clone());
         match self.interface {
             Interface::Run | Interface::Stream | Interface::Bulk => builder.runtime(process),
             Interface::RunLocal | Interface::StreamWithoutRuntime => builder.clock(process),

@@ -14,6 +14,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Effects, Ledger, Virtual, fill, round_robin};
@@ -34,6 +35,7 @@ fn builder(
     store: &(impl OffsetStore + Clone + 'static),
 ) -> ConsumerBuilder {
     ConsumerBuilder::new("test", log.clone(), store.clone())
+        .count_attempts()
         .runtime(world.clone())
         .workers(1)
         .commit_every(HOUR)

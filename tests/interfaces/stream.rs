@@ -17,6 +17,7 @@ use procession::{
     OffsetStore, Partition, Retry, Runtime,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Ledger, Virtual, fill, poll_once, round_robin};
@@ -26,7 +27,7 @@ fn ms(millis: u64) -> Duration {
 }
 
 fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
-    ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone())
+    ConsumerBuilder::new("test", log.clone(), store.clone()).count_attempts().runtime(world.clone())
 }
 
 async fn next_offset(log: &MemoryLog, store: &MemoryStore) -> Offset {

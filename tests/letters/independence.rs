@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use procession::{ConsumerBuilder, Failure, Letters, Log, Policy, Retry, Turn};
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 
 use crate::shop::ms;
 use crate::support::hooked::Hooked;
@@ -54,7 +55,8 @@ impl Site {
             );
             Ok(chunks)
         });
-        let builder = self.log.subscribe("test").runtime(self.world.clone()).workers(1);
+        let builder =
+            self.log.subscribe("test").count_attempts().runtime(self.world.clone()).workers(1);
         builder.on_exhausted(Policy::park(parked)).drain_within(ms(1))
     }
 

@@ -148,6 +148,7 @@ fn dead_letters_of_records_without_a_group_all_count() {
     let store = MemoryStore::new();
     let run = |good: bool| {
         ConsumerBuilder::new("test", log.clone(), store.clone())
+            .circuit_breaker(None)
             .runtime(world.clone())
             .absent_key(AbsentKey::Spread)
             .retry(Retry::exponential().attempts(3))

@@ -9,6 +9,7 @@ use procession::{
     ConsumerBuilder, Error, Failure, Handle, Letters, Policy, Retry, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::{Virtual, fill};
 
@@ -64,6 +65,7 @@ impl Shop {
     pub(crate) fn builder(&self, policy: Policy) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
         ConsumerBuilder::new("test", self.log.clone(), self.store.clone())
+            .count_attempts()
             .runtime(self.world.clone())
             .workers(1)
             .retry(Retry::exponential().attempts(3).without_jitter())

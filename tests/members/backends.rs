@@ -12,6 +12,7 @@ use futures::executor::block_on;
 use procession::{
     AnyLog, ConsumerBuilder, Control, Failure, Handle, Letters, Policy, Retry, TenantLimits, Turn,
 };
+use procession_testkit::CountAttempts;
 use procession_testkit::eventually;
 
 use crate::support::{fill, round_robin};
@@ -92,7 +93,7 @@ async fn open(location: &str, lease: Duration) -> AnyLog {
 
 /// A Kafka group needs a name that no other test has.
 fn subscribe(log: &AnyLog, location: &str) -> ConsumerBuilder {
-    log.subscribe(location.rsplit(['/', '=']).next().unwrap())
+    log.subscribe(location.rsplit(['/', '=']).next().unwrap()).count_attempts()
 }
 
 fn abort_among_10000(location: &str) {

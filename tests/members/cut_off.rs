@@ -15,6 +15,7 @@ use procession::{
 use procession_core::{Coordinator, Leaseholder, LogUuid, Partition, Renewal};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::support::{Virtual, fill};
 
@@ -95,6 +96,7 @@ impl Site {
         let connection = Connection { world: self.world.clone(), outage, hangs };
         let cancellations = Arc::clone(&self.cancellations);
         ConsumerBuilder::new("test", self.log.clone(), MemoryStore::new())
+            .count_attempts()
             .membership(LeaseMembership::new(connection).runtime(self.world.clone()))
             .runtime(self.world.clone())
             .workers(1)

@@ -6,6 +6,7 @@ use procession::{
     Consumer, ConsumerBuilder, Deliveries, Error, Handle, LocalMembership, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::{Ledger, Virtual};
 
@@ -36,6 +37,7 @@ impl Site {
 
     pub(crate) fn builder(&self) -> ConsumerBuilder {
         ConsumerBuilder::new("test", self.log.clone(), self.store.clone())
+            .count_attempts()
             .membership(self.membership.clone())
             .runtime(self.world.clone())
             .workers(1)

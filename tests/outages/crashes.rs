@@ -11,6 +11,7 @@ use procession::{
     CircuitBreaker, Failure, GroupCondition, Handle, Policy, Retry, Runtime, Summary, Turn,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 
 use crate::common::run_during;
 use crate::support::{Virtual, fill};
@@ -181,10 +182,11 @@ impl Site {
 
     fn run(&self, script: impl AsyncFnOnce(&Handle)) -> Summary {
         let (case, log) = (self.case, MemoryLog::new(2));
-        let mut builder = (log.subscribe("test").runtime(self.world.clone()).seed(1))
-            .concurrency(64)
-            .circuit_breaker(CircuitBreaker::default())
-            .on_exhausted(Policy::Skip);
+        let mut builder =
+            (log.subscribe("test").count_attempts().runtime(self.world.clone()).seed(1))
+                .concurrency(64)
+                .circuit_breaker(CircuitBreaker::default())
+                .on_exhausted(Policy::Skip);
         if let Some(seconds) = case.retry_for {
             builder = builder.retry(Retry::for_up_to(Duration::from_secs(seconds)));
         }

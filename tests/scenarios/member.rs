@@ -73,6 +73,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
     let budget = if scenario.has(Feature::SmallBudget) { 16 } else { 10_000 };
     let budget = Budget::new(budget, 64 << 20);
     let mut builder = (logs.subscribe)()
+        .circuit_breaker(None)
         .runtime(SimulatedProcess::on(Arc::clone(&world.runtime)))
         .workers(2)
         .seed(scenario.seed)

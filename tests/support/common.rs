@@ -9,6 +9,7 @@ use procession::{
     Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::Virtual;
 
@@ -17,7 +18,10 @@ pub(crate) fn ms(millis: u64) -> Duration {
 }
 
 pub(crate) fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
-    ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone()).workers(1)
+    ConsumerBuilder::new("test", log.clone(), store.clone())
+        .count_attempts()
+        .runtime(world.clone())
+        .workers(1)
 }
 
 pub(crate) async fn progress_of(log: &MemoryLog, store: &MemoryStore, partition: u32) -> Progress {

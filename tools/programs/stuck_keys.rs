@@ -59,7 +59,8 @@ async fn fill(args: &Args, log: &AnyLog) -> Result<(), BoxError> {
 
 #[expect(clippy::future_not_send, reason = "it runs on the main thread")]
 async fn consume(args: &Args, log: &AnyLog) -> Result<(), BoxError> {
-    let mut builder = log.subscribe("stuck").retry(Retry::unlimited()).until_end();
+    let mut builder =
+        log.subscribe("stuck").retry(Retry::unlimited()).circuit_breaker(None).until_end();
     if let Some(location) = &args.overflow {
         builder = builder.progress_overflow(open(location).await?);
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How records without a key are handled. Set it on both the producer and the consumer.
+/// How records without a key are handled. A producer's default is `Reject`, and a consumer's `Serial`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AbsentKey {

@@ -10,7 +10,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession::{AnyLog, BoxError, CircuitBreaker, Failure, Policy, Turn};
+use procession::{AnyLog, BoxError, Failure, Policy, Turn};
 use prost::Message;
 use schema_registry_converter::async_impl::proto_raw::ProtoRawDecoder;
 use schema_registry_converter::async_impl::schema_registry::SrSettings;
@@ -39,8 +39,6 @@ async fn main() -> Result<(), BoxError> {
     let consumer = AnyLog::open(log.as_str())
         .await?
         .subscribe("billing")
-        // Without a breaker, an outage would use up the attempts of good records.
-        .circuit_breaker(CircuitBreaker::default())
         .on_exhausted(Policy::park(AnyLog::open(parked.as_str()).await?));
     let handler = move |turn: Turn| {
         let decoder = Arc::clone(&decoder);

@@ -46,7 +46,6 @@ async fn consume(payloads: &[&'static [u8]], outage: Option<&'static str>) -> (V
         .until_end()
         // Any failure that spends an attempt parks its record.
         .retry(Retry::never())
-        .circuit_breaker(CircuitBreaker::default())
         .on_exhausted(Policy::park(MemoryLog::new(1)))
         .on_warning(move |it| {
             _ = opened.fetch_or(matches!(it, Warning::CircuitOpened { .. }), SeqCst)

@@ -14,6 +14,7 @@ use procession::{
     ConsumerBuilder, Failure, GroupState, Handle, HealthProblem, Letters, Policy, Retry, Turn,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 
 use crate::common::ms;
 use crate::support::{Virtual, fill};
@@ -62,7 +63,7 @@ impl Site {
     }
 
     fn builder(&self, world: &Virtual) -> ConsumerBuilder {
-        let builder = self.log.subscribe("test").runtime(world.clone()).workers(1);
+        let builder = self.log.subscribe("test").count_attempts().runtime(world.clone()).workers(1);
         let builder =
             builder.on_exhausted(Policy::park(self.parked.clone())).retry(self.retry.clone());
         match self.progress_bytes_max {

@@ -12,6 +12,7 @@ use procession::{
     CleanupPolicy, Commit, Committed, Emitted, OffsetStore, Output, Position, Progress, Retry,
     TransactionalStore, Want,
 };
+use procession_testkit::CountAttempts;
 use procession_testkit::sleep;
 
 use super::*;
@@ -100,7 +101,7 @@ impl Retained {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        self.runs.configure(self.log.subscribe("test")).tenant("prefix", tenant)
+        self.runs.configure(self.log.subscribe("test").count_attempts()).tenant("prefix", tenant)
     }
 
     async fn send(&self, tenant: &str, count: usize, bytes: usize) {
@@ -250,7 +251,8 @@ impl Compacted {
     }
 
     fn plain(&self) -> ConsumerBuilder {
-        let builder = ConsumerBuilder::new("test", self.log.clone(), self.store.clone());
+        let builder =
+            ConsumerBuilder::new("test", self.log.clone(), self.store.clone()).count_attempts();
         let (store, output) = (Transactions(self.store.clone()), Output::new(MemoryLog::new(1)));
         let builder = self.runs.configure(builder).runtime(self.world.clone()).workers(1);
         builder.output(&output).exactly_once().transactions(|_| Ok(Arc::new(store)))

@@ -10,6 +10,7 @@ use procession::{
     Progress, Record, Stored, Summary, Turn, Want, Warning,
 };
 use procession_memory::MemoryLog;
+use procession_testkit::CountAttempts;
 use procession_testkit::InletSpy;
 
 use crate::support::hooked::{Hooked, Unanswered};
@@ -65,7 +66,8 @@ impl Site {
 
     pub(super) fn without_outputs(&self) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
-        let builder = self.source.subscribe("test").membership(self.membership.clone());
+        let builder =
+            self.source.subscribe("test").count_attempts().membership(self.membership.clone());
         let builder = builder.runtime(self.world.clone()).workers(1);
         builder.on_warning(move |warning| warnings.lock().unwrap().push(warning.clone()))
     }

@@ -25,6 +25,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::common::{long_back_off, ms, run_during};
 use crate::support::hooked::Hooked;
@@ -72,7 +73,7 @@ impl Site {
     }
 
     fn member(&self) -> ConsumerBuilder {
-        self.configure(self.log.subscribe("test"))
+        self.configure(self.log.subscribe("test").count_attempts())
     }
 
     fn configure(&self, builder: ConsumerBuilder) -> ConsumerBuilder {

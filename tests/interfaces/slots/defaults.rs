@@ -8,6 +8,7 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
+use procession_testkit::CountAttempts;
 
 use crate::common::{long_back_off, ms, run_during};
 use crate::logs::{assert_logged, capture};
@@ -32,7 +33,7 @@ fn setup_with(
     world.block_on(fill(log.clone(), records));
     capture();
     let store = Hooked::new(log.store()).delay(Call::Commit, &world, ms(5));
-    let builder = log.subscribe("test").store(store).runtime(world.clone());
+    let builder = log.subscribe("test").count_attempts().store(store).runtime(world.clone());
     (world, builder.executor(Slots::new(options.seed((7, 11)))))
 }
 

@@ -11,6 +11,7 @@ use procession::{
 };
 use procession_memory::MemoryLog;
 use procession_sim::Machine;
+use procession_testkit::CountAttempts;
 use procession_testkit::hooked::{Call, Hooked};
 
 use super::case::{
@@ -166,6 +167,7 @@ impl Member {
 fn configure(world: &Arc<World>, logs: &Logs) -> ConsumerBuilder {
     let (case, warned) = (&world.case, Arc::clone(world));
     let mut builder = (logs.subscribe)()
+        .count_attempts()
         .runtime(SimulatedProcess::on(Arc::clone(&world.runtime)))
         .workers(2)
         .seed(case.seed)

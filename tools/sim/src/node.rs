@@ -214,6 +214,7 @@ impl Node {
             .commit_every(Duration::from_millis(plan.commit_ms))
             .drain_within(Duration::from_millis(plan.drain_ms))
             .retry(retry)
+            .circuit_breaker(plan.circuit_breaker.then(CircuitBreaker::default))
             .fence(world.sink.clone())
             .observer(member.clone());
         builder = match world.plan.planted {
@@ -249,9 +250,6 @@ impl Node {
         }
         if let Some(ms) = plan.turn_timeout_ms {
             builder = builder.turn_timeout(Duration::from_millis(ms));
-        }
-        if plan.circuit_breaker {
-            builder = builder.circuit_breaker(CircuitBreaker::default());
         }
         if let Some(coordinator) = self.coordinators.get(subscribed) {
             builder = builder.membership(coordinator.membership(runtime));

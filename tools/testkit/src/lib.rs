@@ -8,11 +8,13 @@
     reason = "only this workspace's tests use it"
 )]
 
+mod attempts;
 pub mod hooked;
 mod membership;
 mod process;
 mod wait;
 
+pub use attempts::CountAttempts;
 pub use membership::{InletSpy, ManualMembership};
 pub use process::Process;
 pub use wait::{eventually, sleep, wait_until};

@@ -10,6 +10,7 @@ use procession_core::{
     CircuitBreaker, ConsumerBuilder, Failure, Letters, Offset, Partition, Policy, Record, Retry,
     Turn,
 };
+use procession_testkit::CountAttempts;
 
 use crate::support::{Admin, Member, Meter, Site, Step, broker, sleep};
 
@@ -44,7 +45,11 @@ impl Rig {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        self.source.log().subscribe(&*self.source.subscription).retry(Retry::unlimited())
+        self.source
+            .log()
+            .subscribe(&*self.source.subscription)
+            .count_attempts()
+            .retry(Retry::unlimited())
     }
 
     fn parking(&self) -> ConsumerBuilder {

@@ -226,7 +226,8 @@ fn forget_in_the_middle_of_a_drain() -> bool {
     // A member that joins gets nothing before the first has let go. By its own settings it is told so soon.
     let (joined, waits) = channel();
     let log = site.options().set("max.poll.interval.ms", "1500").connect_blocking().unwrap();
-    let builder = log.subscribe(&*site.subscription).on_warning(move |warning| {
+    let builder = log.subscribe(&*site.subscription).drain_within(Duration::from_millis(500));
+    let builder = builder.on_warning(move |warning| {
         if *warning == Warning::NothingAssigned {
             let _ = joined.send(());
         }

@@ -15,6 +15,7 @@ use procession_core::{
 };
 use procession_kafka::{KafkaLog, KafkaOptions, Protocol};
 use procession_ordercheck::{Checker, Options, Recorder, Report};
+use procession_testkit::CountAttempts;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{ClientConfig, TopicPartitionList};
@@ -212,8 +213,13 @@ impl Site {
     /// A consumer whose assignments are recorded in `events`.
     pub(crate) fn builder(&self, member: &str) -> ConsumerBuilder {
         let (assigned, revoked) = (self.events.clone(), self.events.clone());
-        self.log()
-            .subscribe(&*self.subscription)
+        let mut builder = self.log().subscribe(&*self.subscription).count_attempts();
+        // The default drain would raise a short poll interval.
+        if let Some((_, ms)) = self.properties.iter().find(|it| it.0 == "max.poll.interval.ms") {
+            let third = Duration::from_millis(ms.parse().unwrap()) / 3;
+            builder = builder.drain_within(third.min(Duration::from_secs(30)));
+        }
+        builder
             .absent_key(AbsentKey::Spread)
             .commit_every(Duration::from_millis(5))
             .observer(self.recorder.member(member))

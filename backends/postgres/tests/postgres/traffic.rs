@@ -11,6 +11,7 @@ use procession_core::{
     Offset, Policy, Position, Record, Summary, Turn,
 };
 use procession_postgres::PostgresLog;
+use procession_testkit::CountAttempts;
 use tokio::task::JoinHandle;
 
 use crate::support::{Proxy, TestDb, commit, database, eventually, number};
@@ -46,7 +47,7 @@ impl Rig {
     async fn builder(&self, process: &str) -> ConsumerBuilder {
         let (source, parked) =
             tokio::join!(self.connect(process, "orders"), self.connect(process, "parked"));
-        source.subscribe("billing").on_exhausted(Policy::park(parked))
+        source.subscribe("billing").count_attempts().on_exhausted(Policy::park(parked))
     }
 
     /// Sends records of `keys` keys in rotation, and returns the bytes of their payloads.

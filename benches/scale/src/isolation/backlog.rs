@@ -61,7 +61,7 @@ pub(crate) async fn run(
     meter: &Meter,
 ) -> Result<Report> {
     if matches!(service, Service::Failing) {
-        builder = builder.retry(Retry::unlimited());
+        builder = builder.retry(Retry::unlimited()).circuit_breaker(None);
     }
     let consumer = builder.until_end().build()?;
     let (handle, audit) = (&consumer.handle(), &Audit::new(workload));

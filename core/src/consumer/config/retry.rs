@@ -40,8 +40,7 @@ impl Default for Retry {
 }
 
 impl Retry {
-    /// Exponential backoff from 100 ms to at most 30 s, with 8 attempts in total. This is the
-    /// default.
+    /// Exponential backoff from 100 ms to at most 30 s, with 8 attempts in total.
     #[must_use]
     pub fn exponential() -> Self {
         Self::default()
@@ -53,7 +52,8 @@ impl Retry {
         Self::default().attempts(1)
     }
 
-    /// Retries with the default backoff until `limit` has passed since the record first failed.
+    /// Retries with the default backoff until `limit` has passed since the record first failed. A consumer's default is
+    /// 10 minutes.
     ///
     /// Time in the handler counts, but a running attempt is not interrupted. The last backoff is
     /// shortened to end at the limit. If [`retry_after`](crate::Failure::retry_after) asks for a

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use procession_core::{
-    AbsentKey, BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Log, Policy, Producer,
-    Record, Retry, Sending, Summary, Turn,
+    AbsentKey, BoxFuture, ConsumerBuilder, Error, Failure, Log, Policy, Producer, Record, Retry,
+    Sending, Summary, Turn,
 };
 use procession_file::FileLog;
 
@@ -45,7 +45,7 @@ use crate::event_id::{EventIds, with_event_id};
 /// # Failures
 /// | Failure | Effect |
 /// |---|---|
-/// | The target cannot be connected, is unavailable, full, closed or missing, or denies access | The [circuit breaker](CircuitBreaker) opens and reports the cause. No attempts are spent |
+/// | The target cannot be connected, is unavailable, full, closed or missing, or denies access | The [circuit breaker](procession_core::CircuitBreaker) opens and reports the cause. No attempts are spent |
 /// | The outcome of a send is unknown | The same; the record is sent again before its successors |
 /// | The target refuses one record as too large or invalid | The record and the later ones of its key move to the [park log](Self::park_log). Other keys continue |
 /// | The disk is full, or [`bytes_max`](crate::SpoolOptions::bytes_max) is reached | `send` fails with `Full` and returns the record, until forwarding frees a segment |
@@ -144,7 +144,6 @@ impl Spool {
     pub fn subscribe(&self) -> ConsumerBuilder {
         (self.0.log.subscribe(Self::SUBSCRIPTION))
             .absent_key(self.0.absent_key)
-            .circuit_breaker(CircuitBreaker::default())
             // This also lifts the limit on crashes, so that kills during an outage park no record.
             .retry(Retry::exponential().attempts(u32::MAX))
             .on_exhausted(Policy::park(self.0.parked.clone()))

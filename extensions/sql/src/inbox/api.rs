@@ -122,11 +122,10 @@ impl<DB: Database> Inbox<DB> {
     #[must_use]
     pub fn new(pool: Pool<DB>) -> Self {
         let (shared, identity) = (Arc::new(Shared::new(pool)), Identity::default());
-        let breaker = Some(CircuitBreaker::default());
         Self {
             shared,
             identity,
-            breaker,
+            breaker: None,
             idle_timeout: Duration::from_secs(30),
             group_commit: None,
         }
@@ -153,8 +152,7 @@ impl<DB: Database> Inbox<DB> {
         self
     }
 
-    /// Sets the consumer's circuit breaker, which **replaces the builder's**. The default is
-    /// `CircuitBreaker::default()`. `None` leaves the builder as it is; without a breaker, an outage spends attempts.
+    /// Sets the circuit breaker of this inbox's consumers. By default, or with `None`, each keeps that of its builder.
     #[must_use]
     pub fn circuit_breaker(mut self, breaker: impl Into<Option<CircuitBreaker>>) -> Self {
         self.breaker = breaker.into();

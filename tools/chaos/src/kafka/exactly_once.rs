@@ -237,7 +237,8 @@ pub(crate) fn live(args: &Copier) -> Result<(), BoxError> {
         source = source.set("group.instance.id", "static");
     }
     let output = Output::new(options(&args.brokers, &outputs_of(&args.name)).connect_blocking()?);
-    let builder = source.connect_blocking()?.subscribe(&*args.name).output(&output);
+    let builder =
+        source.connect_blocking()?.subscribe(&*args.name).circuit_breaker(None).output(&output);
     // A transaction is open most of the time.
     let builder = builder.commit_every(Duration::from_millis(10));
     let builder = builder.retry(Retry::unlimited().initial(Duration::from_millis(5)));

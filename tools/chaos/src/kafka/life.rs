@@ -107,6 +107,7 @@ fn consume(
     let ms = Duration::from_millis;
     let mut builder = log
         .subscribe(subscription)
+        .circuit_breaker(None)
         .observer(recorder.member(member_name(life.number)))
         .concurrency(32)
         // A zombie whose effects are refused tries until it knows what it is.

@@ -174,6 +174,7 @@ fn member(
     };
     let mut builder = log
         .subscribe(Kind::Handlers.name())
+        .circuit_breaker(None)
         .observer(recorder.member(member_name(args.number)))
         .fence(sink)
         .concurrency(if drains { 64 } else { 4 })

@@ -176,6 +176,7 @@ fn settings(
     let mut builder = builder
         .concurrency(32)
         .retry(retry)
+        .circuit_breaker(None)
         .commit_every(ms([2, 20, 100][random.usize(..3)]))
         // Some turns are slower than the shorter one: they are dropped at their await points.
         .drain_within(ms([40, 5000][random.usize(..2)]))

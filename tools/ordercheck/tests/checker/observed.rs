@@ -31,6 +31,7 @@ fn run(recorder: &Recorder) {
     let producer = Producer::builder(log.clone()).observer(recorder.clone()).build();
     let consumer = |name: &str| {
         ConsumerBuilder::new("main", log.clone(), store.clone())
+            .circuit_breaker(None)
             .membership(membership.clone())
             .retry(Retry::default())
             .observer(recorder.member(name))

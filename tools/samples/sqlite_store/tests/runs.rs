@@ -119,18 +119,19 @@ fn a_turn_that_fails_after_its_commit_repeats_no_effect() {
     let failures = Arc::new(AtomicU64::new(0));
     let (builder, marks) = bench.store.subscribe("balances", &[Arc::clone(&bench.log)]).unwrap();
     let retry = Retry::exponential().initial(Duration::from_millis(1));
-    let run = builder.batch(7, Duration::ZERO).retry(retry).until_end().run({
-        let failures = Arc::clone(&failures);
-        move |turn| {
-            let done = transact(&connection, &marks, &turn);
-            let fails = turn.attempt() == 1;
-            failures.fetch_add(u64::from(fails), Ordering::SeqCst);
-            async move {
-                done?;
-                if fails { Err(Error::new(ErrorKind::Unavailable, "answer")) } else { Ok(()) }
+    let run =
+        builder.circuit_breaker(None).batch(7, Duration::ZERO).retry(retry).until_end().run({
+            let failures = Arc::clone(&failures);
+            move |turn| {
+                let done = transact(&connection, &marks, &turn);
+                let fails = turn.attempt() == 1;
+                failures.fetch_add(u64::from(fails), Ordering::SeqCst);
+                async move {
+                    done?;
+                    if fails { Err(Error::new(ErrorKind::Unavailable, "answer")) } else { Ok(()) }
+                }
             }
-        }
-    });
+        });
     let summary = block_on(run).unwrap();
     assert_eq!(summary.turns_failed, failures.load(Ordering::SeqCst));
     assert!(summary.turns_failed > 0, "every first attempt failed");

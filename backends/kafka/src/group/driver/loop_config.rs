@@ -22,9 +22,8 @@ impl LoopConfig {
         let limit = DrainLimit::new(*drain_within, poll_interval);
         if limit.drain_within < drain_within.unwrap_or(DRAIN_DEFAULT) {
             tracing::warn!(target: "procession::kafka", subscription = &**name,
-                "a handoff waits only {:?} for running turns, because `max.poll.interval.ms` is {}; \
-                 if turns take longer, set `drain_within` (at most a day)",
-                limit.drain_within, limit.poll_interval.as_millis());
+                "a handoff waits only {:?} for running turns, because `max.poll.interval.ms` is at most a day",
+                limit.drain_within);
         } else if limit.poll_interval > poll_interval {
             tracing::info!(target: "procession::kafka", subscription = &**name,
                 "raising `max.poll.interval.ms` to {}, so that a handoff can wait for `drain_within`",

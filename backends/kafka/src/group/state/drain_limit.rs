@@ -20,12 +20,9 @@ pub(crate) struct DrainLimit {
 }
 
 impl DrainLimit {
-    /// A chosen `drain_within` raises the poll interval. The default one is lowered to fit it.
+    /// Raises the poll interval if the drain does not fit it.
     pub(crate) fn new(drain_within: Option<Duration>, poll_interval: Duration) -> Self {
-        let Some(drain_within) = drain_within else {
-            return Self { drain_within: DRAIN_DEFAULT.min(poll_interval / 3), poll_interval };
-        };
-        let drain_within = drain_within.min(POLL_INTERVAL_MAX - MARGIN);
+        let drain_within = drain_within.unwrap_or(DRAIN_DEFAULT).min(POLL_INTERVAL_MAX - MARGIN);
         let needed = (3 * drain_within).min(drain_within + MARGIN);
         Self { drain_within, poll_interval: poll_interval.max(needed) }
     }
@@ -36,13 +33,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chosen_drain_fits_the_poll_interval_up_to_a_day() {
+    fn the_drain_fits_the_poll_interval_up_to_a_day() {
         let fit = |drain: Option<u64>, poll| {
             let limit = DrainLimit::new(drain.map(Duration::from_secs), Duration::from_secs(poll));
             (limit.drain_within.as_secs(), limit.poll_interval.as_secs())
         };
         assert_eq!(fit(None, 300), (30, 300));
-        assert_eq!(fit(None, 45), (15, 45));
+        assert_eq!(fit(None, 45), (30, 90));
         assert_eq!(fit(Some(120), 300), (120, 300));
         assert_eq!(fit(Some(600), 300), (600, 660));
         assert_eq!(fit(Some(10), 6), (10, 30));

@@ -13,6 +13,7 @@ use procession_core::{
     Warning,
 };
 use procession_kafka::KafkaLog;
+use procession_testkit::CountAttempts;
 
 use crate::support::{Admin, Member, PATIENCE, Site, broker, progress_in, sleep};
 
@@ -104,7 +105,7 @@ impl Topic {
 
     pub(crate) fn builder(&self) -> ConsumerBuilder {
         let topic = self.clone();
-        let builder = self.log.subscribe(&*self.site.subscription);
+        let builder = self.log.subscribe(&*self.site.subscription).count_attempts();
         builder.on_warning(move |warning| topic.state().warnings.push(warning.clone()))
     }
 

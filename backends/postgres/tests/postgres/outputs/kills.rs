@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Failure, Letters, Log, Output, Policy, Position, Record, Stored, Turn};
 use procession_postgres::PostgresLog;
+use procession_testkit::CountAttempts;
 use sqlx::PgPool;
 
 use crate::support::{Process, Server, read_all};
@@ -101,7 +102,7 @@ async fn child_copies() {
         }
         (&runs).write_all(b".").map_err(Failure::transient)
     };
-    let builder = source.subscribe("copy").output(&output).exactly_once();
+    let builder = source.subscribe("copy").count_attempts().output(&output).exactly_once();
     builder.on_exhausted(Policy::park(parked)).run_local(handler).await.unwrap();
 }
 

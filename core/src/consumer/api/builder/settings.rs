@@ -24,7 +24,6 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// concurrency = 64
 /// turn_timeout = "30s"
 /// retry_for = "10m"
-/// circuit_breaker = true
 /// tenant_turns_per_second = 0.5
 ///
 /// [tenant_limits_of.acme]
@@ -32,41 +31,38 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// shared = true
 /// ```
 ///
-/// The *production call* is `subscribe_for_production`. Where its cell is empty, it has the default of plain
-/// `subscribe`.
-///
-/// | Key | Plain `subscribe` | Production call | Meaning | Remedy for |
-/// |---|---|---|---|---|
-/// | `concurrency` | 256 | | The most turns that run at once | Keys that stay `Ready` (raise it), or an overloaded dependency (lower it) |
-/// | `workers` | One per core | | The tasks that run turns. It needs a runtime | A consumer that should leave cores to other work |
-/// | `turns_per_second` | No limit | | The most turns that this member starts in a second | A dependency with a rate limit |
-/// | `group_interval` | None | | The least time between the starts of two turns of one key | A dependency with a rate limit per entity |
-/// | `turn_timeout` | None | 25 s | The time after which a turn is cancelled, and has failed | Handlers that hang |
-/// | `delay_by` | None | | How long each record waits after it was appended | Records that must not be handled at once |
-/// | `commit_every` | 100 ms; 250 ms on Kafka | | The interval between commits | Many repeats after a crash (lower it), or a busy store (raise it) |
-/// | `drain_within` | 30 s | | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
-/// | `hand_over_after` | Never | | When a partition moves although its turns still run | Long turns that delay other keys in a deploy |
-/// | `budget_records` | 100,000 | | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
-/// | `budget_bytes` | 64 MiB | | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |
-/// | `isolated_groups_max` | What the budget and the progress allow | | The most isolated keys per partition | A store that cannot keep cursors: 0 turns isolation off |
-/// | `retry_attempts` | 8 | No limit | The attempts of a record. Setting only one of this and `retry_for` removes the other limit | Transient failures that reach the policy |
-/// | `retry_for` | No time limit | 10 minutes | How long a record is retried, or `"unlimited"` | Failures that last for a known time |
-/// | `retry_initial` | 100 ms | | The first backoff, which then doubles | Retries that come too soon |
-/// | `retry_max` | 30 s | | The longest backoff | A slow recovery after long failures (lower it) |
-/// | `circuit_breaker` | `false` | `true` | Whether an outage stops spending attempts. The next three keys also turn it on, unless this is `false` | Outages that send every key to the policy |
-/// | `circuit_breaker_min_groups` | 10 | | How many failing keys open the breaker | Bad records that look like an outage (raise it) |
-/// | `circuit_breaker_probe_every` | 200 ms | | The interval between probes while it is open. Setting it turns off the search for healthy keys | Probes that burden a dependency (raise it) |
-/// | `circuit_breaker_give_up_after` | Never | | The length of an outage after which the policy takes the waiting records | A tenant that stays down and holds back retention |
-/// | `tenant_weight` | 1 | | A tenant's share of the workers while all are busy | Tenants of different importance |
-/// | `tenant_concurrency` | 15/16 of `concurrency` | | The most turns of one tenant at once | Tenants whose turns hang |
-/// | `tenant_turns_per_second` | No limit | | A tenant's rate, including retries and redrives. It may be a fraction | Endpoints with a rate limit |
-/// | `tenant_burst` | A tenth of the rate | | The turns that may start together after an idle time | Endpoints that refuse bursts (lower it) |
-/// | `tenant_shared` | `false` | | Whether the rate and the burst hold for the whole subscription, instead of each member | A rate that must not grow with the number of members |
-/// | `tenant_limits_of` | None | | A table of those five limits by tenant, without the prefix `tenant_` | One tenant that needs other limits |
-/// | `start` | `"earliest"` | | Where a new subscription starts: `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` | Old records that a new subscription does not need |
-/// | `out_of_range` | `"fail"` | | What to do if retention has deleted unfinished records: `"fail"`, `"earliest"` or `"latest"` | A consumer that should continue after such a loss |
-/// | `absent_key` | `"stop"` | `"serial"` | Records without a key: `"serial"` runs them in order within each partition, `"spread"` in any order, and `"stop"` stops the consumer. With an ordering key, `"fail"` applies the failure policy. That is then the default, but the production call stops if a function finds no key | A consumer that stops at a record without a key |
-/// | `member_name` | `HOST:PID` | | The member's name in the status and the CLI | Names that do not lead to the process |
+/// | Key | Default | Meaning | Remedy for |
+/// |---|---|---|---|
+/// | `concurrency` | 256 | The most turns that run at once | Keys that stay `Ready` (raise it), or an overloaded dependency (lower it) |
+/// | `workers` | One per core | The tasks that run turns. It needs a runtime | A consumer that should leave cores to other work |
+/// | `turns_per_second` | No limit | The most turns that this member starts in a second | A dependency with a rate limit |
+/// | `group_interval` | None | The least time between the starts of two turns of one key | A dependency with a rate limit per entity |
+/// | `turn_timeout` | None; 25 s after `subscribe_for_production` | The time after which a turn is cancelled, and has failed | Handlers that hang |
+/// | `delay_by` | None | How long each record waits after it was appended | Records that must not be handled at once |
+/// | `commit_every` | 100 ms; 250 ms on Kafka | The interval between commits | Many repeats after a crash (lower it), or a busy store (raise it) |
+/// | `drain_within` | 30 s | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
+/// | `hand_over_after` | Never | When a partition moves although its turns still run | Long turns that delay other keys in a deploy |
+/// | `budget_records` | 100,000 | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
+/// | `budget_bytes` | 64 MiB | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |
+/// | `isolated_groups_max` | What the budget and the progress allow | The most isolated keys per partition | A store that cannot keep cursors: 0 turns isolation off |
+/// | `retry_attempts` | No limit | The attempts of a record. Setting only one of this and `retry_for` removes the other limit | Transient failures that reach the policy |
+/// | `retry_for` | 10 minutes | How long a record is retried, or `"unlimited"` | Failures that last for a known time |
+/// | `retry_initial` | 100 ms | The first backoff, which then doubles | Retries that come too soon |
+/// | `retry_max` | 30 s | The longest backoff | A slow recovery after long failures (lower it) |
+/// | `circuit_breaker` | `true` | Whether an outage stops spending attempts. The next three keys also turn it on, unless this is `false` | Bad records that must reach the policy without extra retries (turn it off) |
+/// | `circuit_breaker_min_groups` | 10 | How many failing keys open the breaker | Bad records that look like an outage (raise it) |
+/// | `circuit_breaker_probe_every` | 200 ms | The interval between probes while it is open. Setting it turns off the search for healthy keys | Probes that burden a dependency (raise it) |
+/// | `circuit_breaker_give_up_after` | Never | The length of an outage after which the policy takes the waiting records | A tenant that stays down and holds back retention |
+/// | `tenant_weight` | 1 | A tenant's share of the workers while all are busy | Tenants of different importance |
+/// | `tenant_concurrency` | 15/16 of `concurrency` | The most turns of one tenant at once | Tenants whose turns hang |
+/// | `tenant_turns_per_second` | No limit | A tenant's rate, including retries and redrives. It may be a fraction | Endpoints with a rate limit |
+/// | `tenant_burst` | A tenth of the rate | The turns that may start together after an idle time | Endpoints that refuse bursts (lower it) |
+/// | `tenant_shared` | `false` | Whether the rate and the burst hold for the whole subscription, instead of each member | A rate that must not grow with the number of members |
+/// | `tenant_limits_of` | None | A table of those five limits by tenant, without the prefix `tenant_` | One tenant that needs other limits |
+/// | `start` | `"earliest"` | Where a new subscription starts: `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` | Old records that a new subscription does not need |
+/// | `out_of_range` | `"fail"` | What to do if retention has deleted unfinished records: `"fail"`, `"earliest"` or `"latest"` | A consumer that should continue after such a loss |
+/// | `absent_key` | `"serial"` | Records without a key: `"serial"` runs them in order within each partition, `"spread"` in any order, and `"stop"` stops the consumer. With an ordering key, `"fail"` applies the failure policy. That is then the default, but `subscribe_for_production` and the CLI stop if a function finds no key | Records without a key that need no order, or that must not occur |
+/// | `member_name` | `HOST:PID` | The member's name in the status and the CLI | Names that do not lead to the process |
 ///
 /// Settings that the handler depends on, such as batches, the ordering key and the failure policy, stay in code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
