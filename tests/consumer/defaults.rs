@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use procession::{AbsentKey, ConsumerBuilder, Failure, Headers, Producer, Record, Turn};
+use futures::future::{Either, select};
+use procession::{
+    AbsentKey, Bulk, ConsumerBuilder, Error, ErrorKind, Failure, Headers, Producer, Record,
+    Summary, Turn,
+};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::support::{Effects, Virtual, fill, round_robin};
@@ -49,8 +53,77 @@ fn every_record_runs_after_an_outage() {
                 Ok(())
             });
             let waiting = world.sleep(Duration::from_secs(seconds + 60));
-            world.block_on(futures::future::select(Box::pin(run), Box::pin(waiting)));
+            world.block_on(select(Box::pin(run), Box::pin(waiting)));
             assert_eq!(effects.assert_ordered_and_complete(200), 0);
         }
     }
+}
+
+/// The outcome of a run that must end within a day.
+fn within_a_day(
+    world: &Virtual,
+    run: impl Future<Output = Result<Summary, Error>>,
+) -> Result<Summary, Error> {
+    let day = world.sleep(Duration::from_secs(24 * 3600));
+    match world.block_on(select(Box::pin(run), Box::pin(day))) {
+        Either::Left((outcome, _)) => outcome,
+        Either::Right(_) => panic!("the run has not ended"),
+    }
+}
+
+/// Twenty good records, and then `bad` others.
+fn ending_badly(world: &Virtual, bad: usize) -> MemoryLog {
+    let log = MemoryLog::new(1);
+    let keys = (0..20).map(|n| format!("good/{n}")).chain((0..bad).map(|n| format!("bad/{n}")));
+    world.block_on(fill(log.clone(), keys.map(|key| (key, "0".to_owned()))));
+    log
+}
+
+fn is_bad(turn: &Turn) -> bool {
+    turn.group().unwrap().to_string().starts_with("bad")
+}
+
+#[test]
+fn until_end_fails_after_the_retries_if_the_last_records_always_fail_and_the_next_run_has_them() {
+    for way in ["run", "tenants", "bulk", "unavailable"] {
+        let world = Virtual::new();
+        let log = ending_badly(&world, 12);
+        let builder = || {
+            let builder = world.block_on(log.subscribe_for_production("test")).unwrap();
+            let builder = builder.runtime(world.clone()).workers(1).until_end();
+            match way {
+                "tenants" => {
+                    builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
+                }
+                _ => builder,
+            }
+        };
+        let verdict = move |is_bad| match is_bad {
+            true if way == "unavailable" => Err(Failure::unavailable("refused")),
+            true => Err(Failure::transient("500")),
+            false => Ok(()),
+        };
+        let outcome = if way == "bulk" {
+            let call = move |turns: Vec<Turn>| async move { verdict(turns.iter().any(is_bad)) };
+            within_a_day(&world, Bulk::new(4).run(builder().build().unwrap(), call))
+        } else {
+            within_a_day(&world, builder().run_local(async |turn: Turn| verdict(is_bad(&turn))))
+        };
+        assert_eq!(outcome.unwrap_err().kind(), ErrorKind::Exhausted, "{way}");
+        let took = world.elapsed();
+        assert!((600..700).contains(&took.as_secs()), "{way}: {took:?}");
+
+        let fixed = within_a_day(&world, builder().run_local(async |_| verdict(false))).unwrap();
+        assert_eq!((fixed.records_done, fixed.records_parked), (12, 0), "{way}");
+    }
+}
+
+#[test]
+fn the_summary_of_until_end_counts_the_last_records_that_it_has_parked() {
+    let world = Virtual::new();
+    let builder = world.block_on(ending_badly(&world, 2).subscribe_for_production("test")).unwrap();
+    let run = builder.runtime(world.clone()).until_end().run_local(async |turn: Turn| {
+        if is_bad(&turn) { Err(Failure::transient("500")) } else { Ok(()) }
+    });
+    assert_eq!(within_a_day(&world, run).unwrap().records_parked, 2);
 }

@@ -58,7 +58,7 @@ use crate::executor::{CircuitRules, Timeline};
 ///
 /// # Limits
 /// - Ten bad records in a row look like an outage. They reach the policy only after other records succeed. If there are
-///   no others, `until_end` does not end.
+///   no others, [`until_end`](crate::ConsumerBuilder::until_end) ends with an error.
 /// - Without the search, a few healthy keys among very many failing ones wait until a probe finds them.
 /// - With the `Slots` executor, a batch of the maximum size in which every record fails waits like an outage.
 /// - If fewer than ten keys of a tenant fail and none succeeds, and `give_up_after` is set with long retries, its

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::production::RETRY_FOR;
+
 /// The limits and backoff for retrying transient failures. A record is retried in place: its group
 /// waits, and other groups continue.
 ///
@@ -119,6 +121,11 @@ impl Retry {
 
     pub(crate) const fn time_limit(&self) -> Option<Duration> {
         self.time_limit
+    }
+
+    /// How long `until_end` waits for an outage. A few attempts say nothing about that, so they get the default time.
+    pub(crate) fn outage_limit(&self) -> Duration {
+        self.time_limit.unwrap_or_else(|| self.waited(self.attempts - 1).max(RETRY_FOR))
     }
 
     /// How often a record may crash the process. A time limit restarts with the process, so it

@@ -1,15 +1,16 @@
-//! Leaves the backlog of an outage that has lasted too long to the failure policy.
+//! Ends the wait for an outage that has lasted too long: the failure policy takes its backlog, or `until_end` fails.
 
 use std::time::Instant;
 
 use super::State;
+use crate::ErrorKind;
 use crate::consumer::attempt::Running;
 use crate::consumer::observe::observe;
 use crate::consumer::state::effects::Effects;
 use crate::executor::{ExtendedExecutor, Fate, Turn};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
-use crate::types::GroupKey;
+use crate::types::{GroupKey, Offset};
 
 impl State {
     /// A turn has failed under an open circuit breaker. Returns true if that gives up its backlog.
@@ -41,6 +42,36 @@ impl State {
         }
         effects.wake_workers = true;
         true
+    }
+
+    /// Stops an `until_end` run in which the same records have failed for as long as their retries last. They may be bad
+    /// records or an outage, so they stay unfinished instead of going to the policy.
+    pub(super) fn limit_outage_at_end(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        error: &str,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let options = &self.config.options;
+        let gives_up = options.circuit_breaker.is_some_and(|it| it.give_up_after.is_some());
+        if !options.until_end || gives_up || self.lifecycle.stop_reason().is_some() {
+            return;
+        }
+        let limit = options.retry.outage_limit();
+        let since = self.dependency.without_news_since(now);
+        // A turn that has run all this time may still succeed.
+        if now.saturating_duration_since(since) < limit
+            || self.running.oldest_beside(running.id).is_some_and(|start| start <= since)
+        {
+            return;
+        }
+        let error = self.config.error(ErrorKind::Exhausted).at_offset(offset).with_hint(format!(
+            "this run cannot reach the end: every turn has failed for {limit:?}; nothing was skipped; fix the cause \
+             and run again, or raise `retry_for` to wait longer; the last one had a {error}"
+        ));
+        self.fail(self.config.in_partition(error, running.claim.partition), effects);
     }
 
     /// Returns the turn, unless its circuit breaker is giving up a backlog.
