@@ -13,7 +13,7 @@
 //! | `ADMIN_PEERS` | The replicas, between commas, so that each shows the whole subscription: `http://billing-peers:3000/admin` |
 
 use std::io::{self, Stdout, Write};
-use std::{env, sync::Arc, time::Duration};
+use std::{env, sync::Arc};
 
 use procession::admin::Admin;
 use procession::{BoxError, ConsumerSettings, Failure, KafkaLog, Tokio, Turn, shutdown_signal};
@@ -57,7 +57,7 @@ async fn main() -> Result<(), BoxError> {
     }
     let settings = ConsumerSettings::from_env("CONSUMER_")?;
     let builder = options.await?.subscribe_for_production(group.as_str()).await?;
-    let builder = builder.runtime(Tokio::current()).hand_over_after(Duration::from_secs(2));
+    let builder = builder.runtime(Tokio::current());
     let consumer = builder.settings(&settings).shutdown_on(shutdown_signal()).build()?;
 
     let admin = Admin::new(consumer.handle())

@@ -159,7 +159,7 @@ groups:
           summary: "{{ $labels.messaging_consumer_group_name }} finishes nothing on {{ $labels.instance }}, although keys wait: {{ $value }}"
           description: >-
             `procession admin status` shows the slowest turns, and what slows the consumer down. If handlers hang,
-            `procession admin retry KEY --force` cancels one, and `turn_timeout` all of them.
+            `procession admin retry KEY --force` cancels one. Each is retried after five minutes.
 
       # The average covers a service that crashes and restarts within seconds. Other alerts report the exceptions.
       - alert: ProcessionSubscriptionNotReady

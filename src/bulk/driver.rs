@@ -1,7 +1,6 @@
 //! The future of a turn: it takes the queue's steps, and runs the timer and the call of the part that it leads.
 
 use std::collections::HashMap;
-use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +10,8 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use procession_core::{BoxFuture, Failure, GroupKey, Handle, Runtime, Timer, Turn, TurnId};
 
-use super::outcome::{BulkOutcome, Results, results_of};
+use super::call::Call;
+use super::outcome::{BulkOutcome, results_of};
 use super::queue::{Limits, PartId, Queue, Step, Ticket};
 use super::{Bulk, LINGER};
 
@@ -24,7 +24,7 @@ pub(super) type SizeOf = Arc<dyn Fn(&Turn) -> usize + Send + Sync>;
 type Handler =
     Box<dyn Fn(Vec<Turn>) -> BoxFuture<'static, Result<BulkOutcome, Failure>> + Send + Sync>;
 /// Each of its turns can drop it, from any thread.
-type Call = Arc<Mutex<Option<BoxFuture<'static, Results>>>>;
+type SharedCall = Arc<Mutex<Call>>;
 
 pub(super) struct Driver {
     consumer: Handle,
@@ -43,7 +43,7 @@ struct State {
     queue: Queue,
     /// By ticket.
     wakers: Vec<Option<Waker>>,
-    calls: HashMap<PartId, Call>,
+    calls: HashMap<PartId, SharedCall>,
     warned_at: Option<Instant>,
     /// The bulks in a row that have lingered while a backlog waited behind their turns. `None` once that is reported.
     idle_lingers: Option<usize>,
@@ -75,7 +75,9 @@ pub(super) struct Joined {
 enum Action {
     Wait,
     Linger(Instant),
-    Poll(PartId, Call),
+    Poll(PartId, SharedCall),
+    /// Makes room for the call that this turn has started.
+    Drop(SharedCall),
     Return(Result<(), Failure>),
 }
 
@@ -207,7 +209,11 @@ impl Driver {
                     state.queue.set_concurrency(self.consumer.extension().uncapped_concurrency());
                     break Action::Linger(until);
                 }
-                Step::Start(part) => self.start(state, part),
+                Step::Start(part) => {
+                    if let Some(surplus) = self.start(state, part) {
+                        break Action::Drop(surplus);
+                    }
+                }
                 Step::Poll(part) => break Action::Poll(part, Arc::clone(&state.calls[&part])),
                 Step::Done(result) => return Action::Return(result),
             }
@@ -216,55 +222,52 @@ impl Driver {
         action
     }
 
-    fn start(&self, state: &mut State, part: PartId) {
+    /// Returns an overdue call that must be dropped first.
+    fn start(&self, state: &mut State, part: PartId) -> Option<SharedCall> {
         let (extension, now) = (self.consumer.extension(), self.clock.now());
         state.queue.set_concurrency(extension.uncapped_concurrency());
         let may_begin = |turns: &[Turn], due| {
             extension.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
         };
-        let Some(mut turns) = state.queue.start(part, now, may_begin) else { return };
+        let mut turns = state.queue.start(part, now, may_begin)?;
         // What `size_of` or an earlier call has read does not count.
         turns.iter_mut().for_each(Turn::watch_reads);
         let (first, count) = (turns[0].id(), turns.len());
-        let mut call = (self.handler)(turns).map(move |output| results_of(output, count)).boxed();
-        if count == 1 {
-            // The consumer times this call and catches its panic, as with any turn.
-            extension.set_turn_waiting(first, false);
-        } else {
-            call = self.guarded(call, now);
+        let mut future = (self.handler)(turns).map(move |output| results_of(output, count)).boxed();
+        if count > 1 {
+            // A panic is the failure of the call instead of that of its leader.
+            let caught = AssertUnwindSafe(future).catch_unwind();
+            future =
+                caught.map(|it| it.unwrap_or_else(|panic| Err(Failure::panic(&*panic)))).boxed();
         }
-        state.calls.insert(part, Arc::new(Mutex::new(Some(call))));
+        let mut call = Call::new(future);
+        if self.limits.keeps_overdue {
+            call.keep_overdue(now, &*self.clock);
+        } else if count == 1 {
+            // The consumer times this call, as with any turn.
+            extension.set_turn_waiting(first, false);
+        } else if let Some(limit) = self.timeout {
+            call.time_out_after(limit, now, &*self.clock);
+        }
+        state.calls.insert(part, Arc::new(Mutex::new(call)));
+        let surplus = state.queue.take_surplus(part)?;
+        Some(Arc::clone(&state.calls[&surplus]))
     }
 
-    /// Makes a panic or a timeout the failure of the call instead of that of its leader.
-    fn guarded(
-        &self,
-        call: BoxFuture<'static, Results>,
-        now: Instant,
-    ) -> BoxFuture<'static, Results> {
-        let mut call = AssertUnwindSafe(call).catch_unwind();
-        let mut deadline =
-            self.timeout.and_then(|it| Some((now.checked_add(it)?, self.clock.timer())));
-        Box::pin(poll_fn(move |cx| {
-            if let Poll::Ready(output) = call.poll_unpin(cx) {
-                return Poll::Ready(output.unwrap_or_else(|panic| Err(Failure::panic(&*panic))));
-            }
-            let Some((at, timer)) = &mut deadline else { return Poll::Pending };
-            ready!(timer.poll_at(*at, cx));
-            Poll::Ready(Err(Failure::transient(format!(
-                "it ran for longer than {:?} and was dropped; if it needs more time, raise `turn_timeout`; work that it \
-                 has spawned is not cancelled",
-                *at - now
-            ))
-            .timed_out()))
-        }))
+    /// Makes a slow call overdue, or returns when to ask again.
+    fn check_overdue(&self, part: PartId, since: Instant) -> Option<Instant> {
+        let turns = lock(&self.state).queue.sent_turns(part);
+        let again_at = self.consumer.extension().check_overdue(&turns, since);
+        if again_at.is_none() {
+            self.update(|state| state.queue.set_overdue(part));
+        }
+        again_at
     }
 
-    fn poll_call(&self, part: PartId, call: &Call, cx: &mut Context<'_>) -> Poll<()> {
-        let mut future = lock(call);
-        // Without a future, another turn is leaving, and will wake the part's leader.
-        let results = ready!(future.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(cx)));
-        *future = None;
+    fn poll_call(&self, part: PartId, call: &SharedCall, cx: &mut Context<'_>) -> Poll<()> {
+        let mut call = lock(call);
+        // If another turn is leaving, it will wake the part's leader.
+        let results = ready!(call.poll(cx, |since| self.check_overdue(part, since)));
         let has_succeeded = results.is_ok();
         // The call is still locked, so no turn of the part can leave.
         let unreported = self.update(|state| {
@@ -276,7 +279,7 @@ impl Driver {
                 error
             })
         });
-        drop(future);
+        drop(call);
         if let Some(error) = unreported {
             self.consumer.extension().warn_bulk_failed(error);
         }
@@ -294,10 +297,7 @@ impl Driver {
             self.update(|state| state.leave(ticket, dropped.as_ref(), &*self.clock))
         {
             // Under the lock, because other turns that leave must wait for the destructors too.
-            let mut future = lock(&call);
-            // The turn must leave the queue even if one of those panics.
-            drop(std::panic::catch_unwind(AssertUnwindSafe(|| *future = None)));
-            drop(future);
+            lock(&call).drop_future();
             dropped = Some(call);
         }
     }
@@ -308,19 +308,20 @@ impl State {
     fn leave(
         &mut self,
         ticket: Ticket,
-        dropped: Option<&Call>,
+        dropped: Option<&SharedCall>,
         clock: &dyn Runtime,
-    ) -> Option<Call> {
-        if let Some(part) = self.queue.part_of(ticket)
-            && let Some(call) = self.calls.get(&part)
+    ) -> Option<SharedCall> {
+        let part = self.queue.call_of(ticket);
+        if let Some(call) = part.and_then(|part| self.calls.get(&part))
+            && !dropped.is_some_and(|it| Arc::ptr_eq(it, call))
         {
-            if !dropped.is_some_and(|it| Arc::ptr_eq(it, call)) {
-                return Some(Arc::clone(call));
-            }
-            self.calls.remove(&part);
+            return Some(Arc::clone(call));
         }
         self.wakers[ticket.0] = None;
         self.queue.leave(ticket, || clock.now());
+        if let Some(part) = part.filter(|part| !self.queue.is_running(*part)) {
+            self.calls.remove(&part);
+        }
         None
     }
 }
@@ -343,6 +344,7 @@ impl Future for Joined {
                     }
                     ready!(driver.poll_call(part, &call, cx));
                 }
+                Action::Drop(call) => lock(&call).drop_future(),
                 Action::Return(result) => {
                     *ticket = None;
                     let partly = |records| Err(Failure::partly_done(records));

@@ -3,6 +3,7 @@
 //! Each turn's future joins a queue and awaits its own result. The first turn of a bulk runs its timer and its call,
 //! so there is no task, and the engine sees ordinary turns.
 
+mod call;
 mod driver;
 mod outcome;
 mod queue;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
+use procession_core::production::TURN_TIMEOUT;
 use procession_core::{BoxError, Consumer, Error, ErrorKind, Handle, Summary, Turn};
 
 use self::driver::{Driver, SizeOf};
@@ -49,12 +51,14 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 ///
 /// # Failures
 /// The handler returns one result for all turns, or [one for each](BulkOutcome). If a call fails as a whole, panics or
-/// exceeds the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), it is repeated, and split until single turns
+/// [times out](crate::ConsumerBuilder::turn_timeout), it is repeated, and split until single turns
 /// fail. Only those spend an attempt. So a call must be atomic or idempotent.
 ///
 /// [`Failure::unavailable`](crate::Failure::unavailable) and a requested delay apply to all turns of the call at once.
 ///
-/// With a timeout, the first calls have eight turns. They grow as calls succeed, so that a backlog does not overload a
+/// A slow call becomes overdue like a slow turn: it runs on for up to five minutes, and only its keys wait.
+///
+/// The first calls have eight turns. They grow as calls succeed, so that a backlog does not overload a
 /// slow sink. A [`window`](Self::window) starts with few calls instead of small ones.
 ///
 /// # Concurrency
@@ -76,7 +80,14 @@ impl Bulk {
     /// Calls the handler with 1 to `turns_max` turns.
     pub fn new(turns_max: usize) -> Self {
         let (bytes_max, linger, timeout) = (usize::MAX, LINGER, None);
-        let limits = Limits { turns_max, counts_records: false, bytes_max, linger, timeout };
+        let limits = Limits {
+            turns_max,
+            counts_records: false,
+            bytes_max,
+            linger,
+            timeout,
+            keeps_overdue: false,
+        };
         Self { limits, window: None, size_of: Arc::new(|_| 0), bytes_setting: "`bytes_max`" }
     }
 
@@ -104,8 +115,8 @@ impl Bulk {
     /// partition. A shutdown or a handoff leaves the open window to the next owner. Retries and redrives wait for no
     /// window.
     ///
-    /// With a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), each tenant has one call at a time at first, and
-    /// each success doubles that. The first timeout limits the size of calls instead: to eight records if no call has
+    /// Each tenant has one call at a time at first, and
+    /// each success doubles that. The first overdue call or timeout limits the size of calls instead: to eight records if no call has
     /// succeeded yet. They grow again as calls succeed.
     ///
     /// That limit, tenants and [`bytes_max`](Self::bytes_max) can divide a window into several calls.
@@ -150,7 +161,8 @@ impl Bulk {
     /// Like [`Consumer::run`], with a handler that returns `()` or a `Vec` with a result for each turn.
     ///
     /// # Cancel safety
-    /// As [`Consumer::run`]. If the consumer cancels a turn, its call is dropped, and repeated with the other turns.
+    /// As [`Consumer::run`]. If the consumer cancels a turn, its call is dropped. The other turns wait for the
+    /// rest of that call's five minutes, or run again at once under a `turn_timeout`.
     ///
     /// # Errors
     /// As [`Consumer::run`]. [`Config`](ErrorKind::Config) if a limit is 0, or if the consumer has an
@@ -228,7 +240,9 @@ impl Bulk {
             ));
         }
         self.limits.linger = linger.min(linger_max);
-        self.limits.timeout = timeout.or_else(|| consumer.turn_timeout());
+        self.limits.keeps_overdue = consumer.keeps_overdue();
+        let overdue_after = self.limits.keeps_overdue.then_some(TURN_TIMEOUT);
+        self.limits.timeout = timeout.or_else(|| consumer.turn_timeout()).or(overdue_after);
     }
 }
 

@@ -7,6 +7,7 @@
 //!                               └── its halves, or the turns that are left ─┘
 //! ```
 
+mod overdue;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,8 @@ pub(super) struct Limits {
     pub(super) bytes_max: usize,
     pub(super) linger: Duration,
     pub(super) timeout: Option<Duration>,
+    /// A call that exceeds the timeout runs on, and the turns of a dropped call wait for the end of its time.
+    pub(super) keeps_overdue: bool,
 }
 
 /// A turn, from [`Queue::join`] until its result or [`Queue::leave`]. It is a small number, which is then reused.
@@ -72,6 +75,8 @@ pub(super) struct Queue {
     rotation: VecDeque<LaneKey>,
     /// The parts that are granted or running.
     calls: usize,
+    /// The overdue parts whose call is still open, oldest first.
+    overdue: VecDeque<PartId>,
     histories: Histories,
     /// Counts the probes that follow a delay.
     delays: usize,
@@ -120,6 +125,8 @@ enum Stage {
     Ready,
     Granted,
     Running,
+    /// It is still running, but takes no place.
+    Overdue,
 }
 
 /// Lanes have their own places, so that neither a hanging tenant nor hanging retries stop the other calls.
@@ -144,6 +151,8 @@ struct Lane {
     open: Option<PartId>,
     ready: VecDeque<PartId>,
     calls: usize,
+    /// Its overdue parts, which are not among the calls.
+    overdue: usize,
 }
 
 impl Queue {
@@ -157,6 +166,7 @@ impl Queue {
             lanes,
             rotation,
             calls: 0,
+            overdue: VecDeque::new(),
             histories,
             delays: 0,
             ramp: Ramp::new(limits),
@@ -272,7 +282,7 @@ impl Queue {
             }
             Stage::Ready => Step::Wait,
             Stage::Granted => Step::Start(id),
-            Stage::Running => Step::Poll(id),
+            Stage::Running | Stage::Overdue => Step::Poll(id),
         }
     }
 
@@ -286,7 +296,7 @@ impl Queue {
         may_begin: impl FnOnce(&[Turn], Instant) -> Vec<bool>,
     ) -> Option<Vec<Turn>> {
         let part = &self.parts[id.0];
-        let turns = Vec::from_iter(part.sent().iter().map(|it| self.turn(*it).clone()));
+        let turns = self.sent_turns(id);
         // `grant_next` has left such a turn alone in its part.
         let is_too_large = turns.len() == 1
             && self.size(part.sent()) > self.records_max(part.lane.tenant.as_ref());
@@ -338,25 +348,45 @@ impl Queue {
         unreported
     }
 
-    /// The consumer has dropped the turn. Its call must have been dropped, and is repeated with the other turns.
+    /// The consumer has dropped the turn. Its call must have been dropped. That is repeated with the other turns,
+    /// unless they must wait for the work that it has started.
     pub(super) fn leave(&mut self, ticket: Ticket, now: impl Fn() -> Instant) {
         if let Some(id) = self.part_of(ticket) {
             let part = &mut self.parts[id.0];
-            if part.stage == Stage::Running && part.sent() == [ticket] {
+            if part.is_running() && part.sent() == [ticket] {
                 // This is also how the consumer ends a single turn at its timeout or after a panic.
                 let at = part.called_at;
                 self.ramp.dropped(now().saturating_duration_since(at));
                 self.finish(id, Err(Failure::transient("dropped")), at);
             } else {
                 part.tickets.retain(|it| *it != ticket);
+                if part.stage == Stage::Running && part.probes == 0 && !self.limits.keeps_overdue {
+                    part.stage = Stage::Granted;
+                }
                 self.regroup(id);
             }
         }
         self.entries.remove(ticket.0);
     }
 
+    /// The part whose running call has the turn.
+    pub(super) fn call_of(&self, ticket: Ticket) -> Option<PartId> {
+        let id = self.part_of(ticket)?;
+        let part = &self.parts[id.0];
+        (part.is_running() && (part.probes == 0 || part.tickets[0] == ticket)).then_some(id)
+    }
+
+    pub(super) fn is_running(&self, id: PartId) -> bool {
+        self.parts.get(id.0).is_some_and(Part::is_running)
+    }
+
+    /// The turns of the part's next or running call.
+    pub(super) fn sent_turns(&self, id: PartId) -> Vec<Turn> {
+        self.parts[id.0].sent().iter().map(|it| self.turn(*it).clone()).collect()
+    }
+
     /// `None` if the turn has its result.
-    pub(super) fn part_of(&self, ticket: Ticket) -> Option<PartId> {
+    fn part_of(&self, ticket: Ticket) -> Option<PartId> {
         match self.entries[ticket.0] {
             Entry::In(id, _) => Some(id),
             Entry::Ended(_) => None,
@@ -551,11 +581,7 @@ impl Queue {
 
     /// Turns have left the part, perhaps its leader.
     fn regroup(&mut self, id: PartId) {
-        let part = &mut self.parts[id.0];
-        if part.stage == Stage::Running {
-            part.stage = Stage::Granted;
-        }
-        if let Some(leader) = part.tickets.first() {
+        if let Some(leader) = self.parts[id.0].tickets.first() {
             self.woken.push(*leader);
         } else {
             let key = self.remove_part(id).lane;
@@ -592,6 +618,10 @@ impl Queue {
                 lane.calls -= 1;
                 self.calls -= 1;
             }
+            Stage::Overdue => {
+                lane.overdue -= 1;
+                self.overdue.retain(|it| *it != id);
+            }
         }
         part
     }
@@ -599,22 +629,32 @@ impl Queue {
     /// Forgets the lane if it is empty, and passes on its places.
     fn settle(&mut self, key: &LaneKey) {
         let lane = self.lane(key);
-        if lane.open.is_none() && lane.ready.is_empty() && lane.calls == 0 {
+        if lane.open.is_none() && lane.ready.is_empty() && lane.calls + lane.overdue == 0 {
             self.lanes.remove(key);
         }
         self.grant_places();
     }
 
-    fn grant_places(&mut self) {
+    /// How many calls a lane may have.
+    fn places(&self, kind: LaneKind) -> usize {
         let per_lane = self.concurrency.div_ceil(self.limits.turns_max);
-        let shared = per_lane.saturating_mul(2).max(SHARED_CALLS_MIN);
+        if kind == LaneKind::Split { per_lane.saturating_mul(2) } else { per_lane }
+    }
+
+    /// How many calls the busy lanes may have together.
+    fn shared_places(&self) -> usize {
+        self.places(LaneKind::Split).max(SHARED_CALLS_MIN)
+    }
+
+    fn grant_places(&mut self) {
+        let shared = self.shared_places();
         let mut passed = 0;
         while passed < self.rotation.len()
             && self.calls / 2 < shared
             && let Some(key) = self.rotation.pop_front()
         {
             let calls = self.lane(&key).calls;
-            let places = if key.kind == LaneKind::Split { 2 * per_lane } else { per_lane };
+            let places = self.places(key.kind);
             if calls == 0 || calls < places.min(self.ramp.calls_max()) && self.calls < shared {
                 self.grant_next(&key);
                 passed = 0;
@@ -656,6 +696,10 @@ impl Queue {
 }
 
 impl Part {
+    const fn is_running(&self) -> bool {
+        matches!(self.stage, Stage::Running | Stage::Overdue)
+    }
+
     /// The turns of its next or running call.
     fn sent(&self) -> &[Ticket] {
         if self.probes > 0 { &self.tickets[..1] } else { &self.tickets }

@@ -117,7 +117,14 @@ mod tests {
 
     fn limits(turns_max: usize, timeout: Option<Duration>) -> Limits {
         let linger = Duration::ZERO;
-        Limits { turns_max, counts_records: false, bytes_max: usize::MAX, linger, timeout }
+        Limits {
+            turns_max,
+            counts_records: false,
+            bytes_max: usize::MAX,
+            linger,
+            timeout,
+            keeps_overdue: false,
+        }
     }
 
     fn window(timeout: Option<Duration>) -> Ramp {

@@ -15,9 +15,7 @@ impl PostgresLog {
     /// `procession init`, so the CLI finds it. It keeps parked records, and finished ones for 7 days. Replicas may
     /// start at the same time.
     ///
-    /// A failing record is retried for 10 minutes, and then its key is [parked](procession_core::Policy::Park). The
-    /// [circuit breaker](ConsumerBuilder::circuit_breaker) is on, a turn [times out](ConsumerBuilder::turn_timeout)
-    /// after 25 s, and [records without a key](ConsumerBuilder::absent_key) run in order within each partition.
+    /// A record that fails permanently or exhausts its retries has its key [parked](procession_core::Policy::Park).
     ///
     /// # Cancel safety
     /// If the future is dropped, the park log may have been created. The call can be repeated.

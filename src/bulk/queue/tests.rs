@@ -27,6 +27,7 @@ impl Rig {
             bytes_max: usize::MAX,
             linger: Duration::ZERO,
             timeout: None,
+            keeps_overdue: false,
         };
         Self {
             queue: Queue::new(limits, 20),

@@ -11,9 +11,8 @@ impl MemoryLog {
     /// Like [`subscribe`](Self::subscribe), with the settings that `subscribe_for_production` has on the other logs.
     /// Later calls on the builder override them.
     ///
-    /// A failing record is retried for 10 minutes, and then its key is parked in the [`park_log`](Self::park_log). The
-    /// [circuit breaker](ConsumerBuilder::circuit_breaker) is on, and a turn [times out](ConsumerBuilder::turn_timeout)
-    /// after 25 s. To pass those times at once, set a [`runtime`](ConsumerBuilder::runtime) whose clock is paused.
+    /// A failing record is retried for 10 minutes, and then its key is parked in the [`park_log`](Self::park_log). To
+    /// pass that time at once, set a [`runtime`](ConsumerBuilder::runtime) whose clock is paused.
     /// Parked keys and stored controls last as long as this log, so a second call tests a restart.
     ///
     /// # Cancel safety

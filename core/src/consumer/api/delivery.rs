@@ -52,8 +52,8 @@ use crate::observe::TurnEnd;
 /// policies would let the group continue without the record, so the stream ends with an
 /// [`Abandoned`](crate::ErrorKind::Abandoned) error instead.
 ///
-/// Outside `run`, a delivery may be held indefinitely. One that exceeds the
-/// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is reported as a warning but not revoked.
+/// Outside `run`, a delivery may be held indefinitely, and keeps its place in the concurrency. One that is held for 30 s,
+/// or beyond a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), is reported as a warning but not revoked.
 ///
 /// # Errors
 /// `run` and `complete` cannot fail. The other five methods tell you if the

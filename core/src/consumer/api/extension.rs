@@ -1,11 +1,12 @@
 //! What this project's extensions need from a consumer. It is hidden from the docs, and may change in any release.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::Error;
+use crate::consumer::attempt::Running;
 use crate::consumer::report::Warning;
 use crate::executor::{Turn, TurnId};
 use crate::failure::{BoxError, Failure};
@@ -90,6 +91,19 @@ impl ExtensionHandle<'_> {
     #[must_use]
     pub fn turn_timeout(&self) -> Option<Duration> {
         self.0.engine()?.options().turn_timeout
+    }
+
+    /// Whether slow turns become overdue, because no [`turn_timeout`](ConsumerBuilder::turn_timeout) is set.
+    #[must_use]
+    pub fn keeps_overdue(&self) -> bool {
+        self.0.engine().is_some_and(|it| it.options().keeps_overdue)
+    }
+
+    /// Makes the turns of a bulk call overdue, which has run for at least 25 s `since` then. While the service is
+    /// slow, it returns when to ask again instead.
+    #[must_use]
+    pub fn check_overdue(&self, turns: &[Turn], since: Instant) -> Option<Instant> {
+        self.0.engine()?.check_overdue(&Vec::from_iter(turns.iter().map(Running::of)), since)
     }
 
     /// The value of [`ConsumerBuilder::drain_within`].

@@ -101,8 +101,9 @@ impl LiveSeek {
         self
     }
 
-    /// Cancels running turns after this time, if it is shorter than the consumer's
-    /// [`drain_within`](crate::ConsumerBuilder::drain_within).
+    /// Waits only this long for running turns, if that is shorter than the consumer's
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within). Their partition is then not moved, unless a
+    /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) allows cancelling them.
     pub const fn drain_within(mut self, limit: Duration) -> Self {
         self.request.drain_within = limit;
         self

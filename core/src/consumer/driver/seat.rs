@@ -68,7 +68,7 @@ async fn hand_over(engine: &Arc<Engine>) {
     until_presence(engine, true).await;
     let partitions: Vec<_> =
         engine.locked(|state| state.assignment().owned_and_pending().collect());
-    engine.drain(&partitions, engine.options().drain_within).await;
+    engine.drain(&partitions, engine.options().handoff_within).await;
     // The commit reports its own failure, after which the next owner repeats some records.
     select(EngineInlet(Arc::clone(engine)).settle(&partitions), pin!(sleep(engine, LEAVE_WITHIN)))
         .await;

@@ -68,15 +68,16 @@ async fn run(engine: &Arc<Engine>, known: &Arc<KnownPartitions>, job: SeekJob) {
     batches.for_each_concurrent(None, |batch| restart(engine, known, change, batch).boxed()).await;
 }
 
-/// Waits for the partition's turns, and cancels them at the deadline. Returns whether the change may follow.
+/// Waits for the partition's turns, and cancels them at the deadline if they have a timeout. Returns whether the change may follow.
 async fn drain(
     engine: &Engine,
     change: &Change,
-    target: Target,
+    mut target: Target,
     deadline: Instant,
 ) -> (Target, bool) {
-    let (id, is_skip) = (target.id, matches!(change, Change::Skip(_)));
-    let remaining = || engine.locked(|state| state.remaining_turns(id, target.offset));
+    let (id, offset, is_skip) = (target.id, target.offset, matches!(change, Change::Skip(_)));
+    let began = engine.runtime.now();
+    let remaining = || engine.locked(|state| state.remaining_turns(id, offset));
     let wait = |is_done: fn(Remaining) -> bool, deadline| async move {
         let done = until(engine, || remaining().is_none_or(is_done).then_some(()));
         let mut timer = engine.runtime.timer();
@@ -90,6 +91,18 @@ async fn drain(
         true => wait(|it| it.open <= usize::from(it.has_target), deadline).await,
         false => wait(|it| it.open + it.zombies == 0, deadline).await,
     };
+    let refuse = |target: &Target| {
+        let turns = engine.locked(|state| state.running().describe(id));
+        let detail = (!turns.is_empty()).then(|| format!("still running: {turns}"));
+        target.reply(Reply::NotMoved(NotMoved::NotDrained, detail));
+    };
+    // The work of a cancelled turn could take effect after the records that follow the change.
+    let spares_turns = !is_in_time && engine.options().keeps_overdue;
+    if spares_turns {
+        refuse(&target);
+        target.replies.disconnect();
+        wait(|it| it.open == 0, later(began, engine.options().handoff_within)).await;
+    }
     if remaining().is_some_and(|it| it.open > 0) {
         if is_in_time {
             engine.locked(|state| state.assignment().cancel_turns(id));
@@ -101,11 +114,9 @@ async fn drain(
     }
     let is_drained = is_skip || remaining().is_none_or(|it| it.open + it.zombies == 0);
     if !is_drained {
-        let turns = engine.locked(|state| state.running().describe(id));
-        let detail = (!turns.is_empty()).then(|| format!("still running: {turns}"));
-        target.reply(Reply::NotMoved(NotMoved::NotDrained, detail));
+        refuse(&target);
     }
-    (target, is_drained && !matches!(change, Change::ClaimAgain))
+    (target, is_drained && !spares_turns && !matches!(change, Change::ClaimAgain))
 }
 
 /// Claims drained partitions again, with or without their change: a drain cannot be undone.

@@ -9,6 +9,7 @@ mod busy_time;
 mod excluded_time;
 mod hooks;
 mod log_limiter;
+mod overdue;
 mod ownership;
 mod shutdown;
 mod sources;
@@ -41,7 +42,7 @@ use crate::log::Log;
 use crate::runtime::Runtime;
 use crate::signal::Signal;
 use crate::store::OffsetStore;
-use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Mutex, MutexGuard, lock};
 
 pub(crate) struct Engine {
@@ -79,6 +80,8 @@ pub(crate) struct Engine {
     closed: AtomicBool,
     /// Incremented when workers must check which of their turns were cancelled, and their share.
     cancellations: AtomicU64,
+    /// A copy of the number of overdue turns. It falls at the next exchange.
+    overdue: AtomicUsize,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
     log_limiters: Mutex<[LogLimiter; 12]>,
@@ -148,6 +151,7 @@ impl Engine {
             stopping: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             cancellations: AtomicU64::new(0),
+            overdue: AtomicUsize::new(0),
             hooks: HookQueue::default(),
             log_limiters: Mutex::default(),
             retry_log_limiter: Mutex::default(),
@@ -221,6 +225,9 @@ impl Engine {
         if effects.wake_workers {
             self.wake_idle_workers();
         }
+        if let Some(turn) = effects.drop_call {
+            self.wake_poller_of(turn);
+        }
         if effects.wake_driver {
             self.changed.notify();
         }
@@ -273,11 +280,16 @@ impl Engine {
         }
     }
 
-    fn wake_all_workers(&self) {
+    fn wake_workers(&self) {
         for worker in self.workers() {
             worker.idle.store(false, Ordering::SeqCst);
             worker.waker.wake();
         }
+    }
+
+    /// Also wakes the deliveries that run their handlers.
+    fn wake_all_workers(&self) {
+        self.wake_workers();
         if let Some(driver) = self.stream_driver() {
             driver.wake_turns();
         }

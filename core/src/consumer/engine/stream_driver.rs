@@ -220,6 +220,13 @@ impl StreamDriver {
         turns.into_iter().for_each(Waker::wake);
     }
 
+    pub(super) fn wake_turn(&self, turn: TurnId) {
+        let waker = lock(&self.pollers).turns.get(&turn).cloned();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
     /// Drops the driver. Call it after the engine is closed.
     pub(crate) fn clear(&self) {
         let future = lock(&self.future).take();

@@ -13,7 +13,7 @@ pub struct Summary {
     pub turns_failed: u64,
     /// Failed turns that panicked.
     pub turns_panicked: u64,
-    /// Failed turns that exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout).
+    /// Failed turns that exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), or by default five minutes.
     pub turns_timed_out: u64,
     /// Turns that were cancelled without counting as an attempt: the drain timed out, the partition
     /// was lost, or the delivery was dropped unacknowledged.

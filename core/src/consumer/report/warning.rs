@@ -466,10 +466,11 @@ pub enum Warning {
         /// The failure, with its sources.
         error: String,
     },
-    /// A turn has run for 30 s, and its group waits. Reported once per turn, unless the
+    /// A turn is overdue or has run for 30 s, and its group waits. Reported once per turn, unless the
     /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is shorter.
     ///
-    /// Remedy: If the handler hangs, run `procession admin retry KEY --force`, and set `turn_timeout`.
+    /// Remedy: Look for the slow call, and give its client a connect timeout and TCP keepalive. If the call can no
+    /// longer take effect, run `procession admin retry KEY --force`.
     #[non_exhaustive]
     TurnSlow {
         /// The partition.
@@ -499,7 +500,7 @@ pub enum Warning {
     /// A shutdown or handoff has waited 10 s for the turns of a partition. Its other keys wait too, and on Kafka so may
     /// all members. Reported once per drain.
     ///
-    /// Remedy: Set `hand_over_after`, or lower `drain_within`.
+    /// Remedy: Follow the advice in the warning, which says why the turns are not handed over.
     #[non_exhaustive]
     DrainSlow {
         /// The partition.

@@ -359,7 +359,7 @@ impl fmt::Display for Warning {
             Self::TurnSlow { partition, offset, group, for_how_long } => write!(
                 f,
                 "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
-                 key's later records wait for it; if the handler hangs, set or lower its timeout",
+                 key's later records wait for it; look for the slow call in the handler",
                 GroupName(group)
             ),
             Self::DrainSlow { partition, turns, for_how_long, remedy } => write!(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::consumer::report::Warning;
+use crate::executor::TurnId;
 use crate::membership::{DrainState, Drained, Seat};
 use crate::signal::Signal;
 use crate::types::{Budget, Claim, GroupKey, Offset};
@@ -25,6 +26,8 @@ pub(crate) struct Effects {
     pub(crate) wake_consumers: Vec<Arc<Signal>>,
     /// A turn may be able to start.
     pub(crate) wake_workers: bool,
+    /// The overdue turn whose call must be dropped.
+    pub(crate) drop_call: Option<TurnId>,
     /// One of the driver's loops may have work.
     pub(crate) wake_driver: bool,
     /// Code that collects turns must end them now.
@@ -53,11 +56,13 @@ impl Effects {
             drained,
             wake_consumers,
             wake_workers,
+            drop_call,
             wake_driver,
             drain_began,
         } = self;
         !(*wake_reader | *wake_workers | *wake_driver | *drain_began)
             && hook.is_none()
+            && drop_call.is_none()
             && seat.is_none()
             && starts.is_empty()
             && credits.is_empty()

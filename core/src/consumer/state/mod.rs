@@ -27,6 +27,7 @@ mod lifecycle;
 mod machine;
 mod no_success;
 mod outputs;
+mod overdue;
 mod presence;
 mod rates;
 mod record_key_splits;

@@ -12,9 +12,10 @@ const STATES = {
   unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
   ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],
   running: ["Running", "accent", "Its handler is running."],
+  overdue: ["Overdue", "bad", "Its handler has run for over 25 s. It runs on for up to five minutes, and is then retried. If its call can no longer take effect, run procession admin retry KEY --force."],
   handed_over: ["Handed over", "accent", "Its partition has moved, and its turn still runs on the earlier owner. Its newer records run when that turn has ended. If the handler hangs, run procession admin retry KEY --force."],
   waiting_for_call: ["Waiting for a call", "", "Its turn waits for a bulk call, and continues by itself."],
-  sharing_call: ["Sharing a call", "accent", "Its turn shares a call with other keys. If the call hangs, set turn_timeout, so that the consumer finds the cause."],
+  sharing_call: ["Sharing a call", "accent", "Its turn shares a call with other keys. If the call hangs, the consumer finds the cause."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, group_interval, a commit, or a turn of an earlier owner."],
   postponed: ["Postponed", "", "A handler asked to run its first record, or its whole tenant, later. That spends no attempt, and it continues by itself."],
@@ -77,14 +78,15 @@ const PROBLEMS = {
 
 const isFound = (group) => group.dead_letters > 0 || group.key_paused || !["idle", "unknown", "not_owned"].includes(group.state);
 const isFailingTenant = (tenant) => tenant.state === "circuit_open" || tenant.circuit_error != null;
-const isHanging = (group) => group.state === "running" && group.state_age >= SLOW_SECONDS;
+const isHanging = (group) => group.state === "overdue" || (group.state === "running" && group.state_age >= SLOW_SECONDS);
 const isBehind = (group) =>
   ["running", "ready", "not_fetched"].includes(group.state) && (group.isolated || group.head?.age - (status?.delay ?? 0) >= SLOW_SECONDS);
 
 // Returns [label, tone, advice].
 function describeGroup(group) {
+  if (group.state === "overdue") return STATES.overdue;
   if (isHanging(group)) {
-    return ["Slow turn", "bad", `Its handler has run for ${duration(group.state_age)} and may hang. Set turn_timeout to cancel such turns.`];
+    return ["Slow turn", "bad", `Its handler has run for ${duration(group.state_age)}, and its newer records wait.`];
   }
   if (group.state === "handed_over") {
     const [label, tone, advice] = STATES.handed_over;

@@ -17,9 +17,10 @@ pub(crate) struct LoopConfig {
 impl LoopConfig {
     /// Logs a setting that had to be changed.
     pub(crate) fn new(options: &KafkaOptions, subscription: &Subscription) -> Self {
-        let Subscription { name, out_of_range, drain_within, .. } = subscription;
-        let poll_interval = options.settings.millis("max.poll.interval.ms", 300_000);
-        let limit = DrainLimit::new(*drain_within, poll_interval);
+        let Subscription { name, out_of_range, drain_within, handoff_within, .. } = subscription;
+        let default = DrainLimit::default_poll_interval(*handoff_within).as_millis() as u64;
+        let poll_interval = options.settings.millis("max.poll.interval.ms", default);
+        let limit = DrainLimit::new(*drain_within, poll_interval).waiting_up_to(*handoff_within);
         if limit.drain_within < drain_within.unwrap_or(DRAIN_DEFAULT) {
             tracing::warn!(target: "procession::kafka", subscription = &**name,
                 "a handoff waits only {:?} for running turns, because `max.poll.interval.ms` is at most a day",

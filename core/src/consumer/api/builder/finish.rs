@@ -83,7 +83,7 @@ impl ConsumerBuilder {
         self.check_outputs()?;
         self.warn_of_own_logs();
         self.resolve_controls()?;
-        self.check_handovers()?;
+        self.resolve_slow_turns()?;
         self.resolve_overflow()?;
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);
@@ -125,22 +125,6 @@ impl ConsumerBuilder {
         let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));
         let engine = Arc::new(Engine::new(executor, logs, store, name, runtime, options));
         Ok(Consumer::new(engine, membership, subscription, shutdown_triggers))
-    }
-
-    fn check_handovers(&self) -> Result<(), Error> {
-        let options = &self.options;
-        let Some(after) = options.hand_over_after else { return Ok(()) };
-        let hint = match options.handover_refusal(self.executor.is_some()) {
-            Some(hint) => hint,
-            None if options.controls.is_none() => {
-                "`hand_over_after` stores the running keys in the stored controls; set `controls` on all members"
-            }
-            None if after >= options.drain_within => {
-                "`hand_over_after` has no effect unless it is below `drain_within`; set it to about 2 s"
-            }
-            None => return Ok(()),
-        };
-        Err(options.refusal(&self.subscription.name, hint))
     }
 
     /// These are not refused, because released versions accept them.

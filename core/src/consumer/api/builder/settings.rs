@@ -22,7 +22,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 ///
 /// ```toml
 /// concurrency = 64
-/// turn_timeout = "30s"
+/// drain_within = "1m"
 /// retry_for = "10m"
 /// tenant_turns_per_second = 0.5
 ///
@@ -37,11 +37,11 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `workers` | One per core | The tasks that run turns. It needs a runtime | A consumer that should leave cores to other work |
 /// | `turns_per_second` | No limit | The most turns that this member starts in a second | A dependency with a rate limit |
 /// | `group_interval` | None | The least time between the starts of two turns of one key | A dependency with a rate limit per entity |
-/// | `turn_timeout` | None; 25 s after `subscribe_for_production` | The time after which a turn is cancelled, and has failed | Handlers that hang |
+/// | `turn_timeout` | A turn is overdue after 25 s, and has failed after 5 minutes | The time after which a turn is cancelled, and has failed, or `"unlimited"`. What it has sent can then take effect out of order | Handlers that need over five minutes |
 /// | `delay_by` | None | How long each record waits after it was appended | Records that must not be handled at once |
 /// | `commit_every` | 100 ms; 250 ms on Kafka | The interval between commits | Many repeats after a crash (lower it), or a busy store (raise it) |
-/// | `drain_within` | 30 s | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
-/// | `hand_over_after` | Never | When a partition moves although its turns still run | Long turns that delay other keys in a deploy |
+/// | `drain_within` | 30 s for a shutdown, 5 minutes for a handoff | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
+/// | `hand_over_after` | 2 s, where it is allowed | When a partition moves although its turns still run. `"unlimited"` turns it off | A sink that compares epochs per partition |
 /// | `budget_records` | 100,000 | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
 /// | `budget_bytes` | 64 MiB | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |
 /// | `isolated_groups_max` | What the budget and the progress allow | The most isolated keys per partition | A store that cannot keep cursors: 0 turns isolation off |
@@ -73,7 +73,7 @@ pub struct ConsumerSettings {
     workers: Option<usize>,
     turns_per_second: Option<u32>,
     isolated_groups_max: Option<usize>,
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "time_limit")]
     turn_timeout: Option<Duration>,
     #[serde(deserialize_with = "duration")]
     group_interval: Option<Duration>,
@@ -83,7 +83,7 @@ pub struct ConsumerSettings {
     commit_every: Option<Duration>,
     #[serde(deserialize_with = "duration")]
     drain_within: Option<Duration>,
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "time_limit")]
     hand_over_after: Option<Duration>,
     budget_records: Option<u64>,
     budget_bytes: Option<u64>,
@@ -169,9 +169,9 @@ impl ConsumerBuilder {
             ref member_name,
         } = *settings;
         // The program's handover would have no effect after so short a drain, and `build` would refuse it.
-        self.options
-            .hand_over_after
-            .take_if(|after| drain_within.is_some_and(|drain| drain <= *after));
+        self.options.hand_over_after.take_if(|after| {
+            *after != Duration::MAX && drain_within.is_some_and(|drain| drain <= *after)
+        });
         let budget = self.options.budget;
         let budget = Budget::new(
             budget_records.unwrap_or(budget.records),

@@ -8,26 +8,26 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use futures::future::{Either, select};
 use tracing::Instrument;
 
 use super::Delivery;
 use crate::consumer::api::handle::Handle;
-use crate::consumer::attempt::{Ended, Panic, failure_of, timed_out};
+use crate::consumer::attempt::{Ended, Panic, Running, failure_of, timed_out};
 use crate::consumer::engine::{CloseOnDrop, Engine};
 use crate::consumer::span;
 use crate::executor::Turn;
 use crate::failure::BoxError;
 use crate::observe::TurnEnd;
+use crate::production::{CANCEL_AFTER, TURN_TIMEOUT};
 use crate::runtime::{Timer, later};
 
 impl Delivery {
     /// Calls `handler` and finishes the turn with its result, as [`Consumer::run`](crate::Consumer::run) does:
     ///
     /// - An error is retried or goes to the policy. A panic is caught, and is a transient failure.
-    /// - The handler is cancelled at its await point if it exceeds the
-    ///   [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), its partition is lost, or a handoff or shutdown
-    ///   exceeds [`drain_within`](crate::ConsumerBuilder::drain_within).
+    /// - A slow handler becomes overdue or is cancelled; see [`turn_timeout`](crate::ConsumerBuilder::turn_timeout).
+    /// - The handler is cancelled at its await point if its partition is lost, or a handoff or shutdown exceeds
+    ///   [`drain_within`](crate::ConsumerBuilder::drain_within).
     /// - It runs in the turn's [`span`](Self::span).
     ///
     /// Without a runtime, this future also does the stream's [background work](crate::Deliveries#background-work), so
@@ -76,12 +76,16 @@ impl Delivery {
             return Err(Interrupted::Cancelled);
         }
         let work = async move { handler(Turn::clone(&self.turn)).await };
-        let mut work = pin!(AssertUnwindSafe(work).catch_unwind().instrument(self.span()));
-        let work = poll_fn(|cx| self.engine.poll_handler(|| work.as_mut().poll(cx)));
-        match select(work, poll_fn(|cx| watch.poll(cx))).await {
-            Either::Left((output, _)) => Ok(output),
-            Either::Right((interrupted, _)) => Err(interrupted),
-        }
+        let mut work = pin!(Some(AssertUnwindSafe(work).catch_unwind().instrument(self.span())));
+        poll_fn(|cx| {
+            if let Some(work) = work.as_mut().as_pin_mut()
+                && let Poll::Ready(output) = self.engine.poll_handler(|| work.poll(cx))
+            {
+                return Poll::Ready(Ok(output));
+            }
+            watch.poll(cx, &mut || work.set(None)).map(Err)
+        })
+        .await
     }
 }
 
@@ -130,18 +134,24 @@ struct Watch<'a> {
 }
 
 struct Timeout {
-    limit: Duration,
+    since: Instant,
     at: Instant,
+    /// The turn fails when it has run for this long. `None` while it may still become overdue.
+    limit: Option<Duration>,
     timer: Box<dyn Timer>,
+}
+
+impl Timeout {
+    fn new(engine: &Engine, limit: Option<Duration>) -> Self {
+        let since = engine.runtime.now();
+        let at = later(since, limit.unwrap_or(TURN_TIMEOUT));
+        Self { since, at, limit, timer: engine.runtime.timer() }
+    }
 }
 
 impl<'a> Watch<'a> {
     fn new(engine: &'a Engine, turn: &'a Turn, cancellations_seen: u64) -> Self {
-        let timeout = engine.options().turn_timeout.map(|limit| Timeout {
-            limit,
-            at: later(engine.runtime.now(), limit),
-            timer: engine.runtime.timer(),
-        });
+        let timeout = engine.options().turn_timeout.map(|limit| Timeout::new(engine, Some(limit)));
         Self { engine, turn, cancellations_seen, timeout, is_registered: false }
     }
 
@@ -153,7 +163,8 @@ impl<'a> Watch<'a> {
             || seen != self.cancellations_seen && engine.is_turn_cancelled(turn.claim(), turn.id())
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Interrupted> {
+    /// Calls `drop_call` if the turn is overdue, and must make room for another.
+    fn poll(&mut self, cx: &mut Context<'_>, drop_call: &mut dyn FnMut()) -> Poll<Interrupted> {
         let Self { engine, turn, .. } = *self;
         if let Some(driver) = engine.stream_driver() {
             driver.register_turn(turn.id(), cx.waker());
@@ -163,13 +174,29 @@ impl<'a> Watch<'a> {
         if self.is_cancelled() {
             return Poll::Ready(Interrupted::Cancelled);
         }
-        let Some(Timeout { limit, at, timer }) = &mut self.timeout else { return Poll::Pending };
+        if engine.options().keeps_overdue {
+            let timeout = self.timeout.get_or_insert_with(|| Timeout::new(engine, None));
+            if timeout.limit.is_some() && engine.requested_drop() == Some(turn.id()) {
+                drop_call();
+                engine.call_dropped(turn.id());
+            }
+        }
+        let Some(Timeout { since, at, limit, timer }) = &mut self.timeout else {
+            return Poll::Pending;
+        };
         loop {
             ready!(timer.poll_at(*at, cx));
-            let now = engine.runtime.now();
-            *at = later(*at, engine.excluded_time.take(turn.id(), now));
-            if *at <= now {
-                return Poll::Ready(Interrupted::TimedOut(*limit));
+            if let Some(limit) = *limit {
+                let now = engine.runtime.now();
+                *at = later(*at, engine.excluded_time.take(turn.id(), now));
+                if *at <= now {
+                    return Poll::Ready(Interrupted::TimedOut(limit));
+                }
+            } else if let Some(again_at) = engine.check_overdue(&[Running::of(turn)], *since) {
+                *at = again_at;
+            } else {
+                *at = later(*since, CANCEL_AFTER);
+                *limit = Some(CANCEL_AFTER);
             }
         }
     }

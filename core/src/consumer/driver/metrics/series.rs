@@ -153,6 +153,7 @@ impl Series {
             (names::COMMITS_FAILING, has(HealthProblem::CommitsFailing)),
             (names::ACTIVE, groups.active),
             (names::ISOLATED, groups.isolated),
+            (names::OVERDUE, groups.overdue),
             (names::RETRYING, groups.retrying),
             (names::NEAR_RETRY_LIMIT, groups.near_retry_limit),
         ] {

@@ -107,8 +107,12 @@ pub enum GroupCondition {
     Ready,
     /// Its turn is running.
     ///
-    /// Remedy: If the handler hangs, run `procession admin retry KEY --force`, and set `turn_timeout`.
+    /// Remedy: None.
     Running,
+    /// Its turn has run for over 25 s. It runs on for up to five minutes, and is then retried.
+    ///
+    /// Remedy: Look for the slow call. If it can no longer take effect, run `procession admin retry KEY --force`.
+    Overdue,
     /// Its head has failed, and waits to be retried.
     ///
     /// Remedy: Fix the cause in `last_error`. The key continues by itself.
@@ -184,7 +188,7 @@ pub enum GroupCondition {
     WaitingForCall,
     /// Under `Bulk` or `--http-batch`, its turn shares a call with other keys.
     ///
-    /// Remedy: If the call hangs, set `turn_timeout`, so that the consumer finds the record that causes it.
+    /// Remedy: None. If the call hangs, the consumer finds the record that causes it.
     SharingCall,
     /// Its partition has moved, and its turn [still runs](crate::ConsumerBuilder::hand_over_after) on the member that
     /// `runs_on` names.
@@ -269,6 +273,7 @@ impl fmt::Display for GroupCondition {
             Self::Unknown => "not found in the searched part of the log",
             Self::Ready => "waiting for a concurrency slot",
             Self::Running => "running",
+            Self::Overdue => "overdue",
             Self::WaitingForCall => "waiting for a bulk call",
             Self::SharingCall => "sharing a call with other keys",
             Self::HandedOver => "still running after a handoff",

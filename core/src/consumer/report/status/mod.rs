@@ -94,7 +94,7 @@ pub struct Status {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Usage {
-    /// Turns that are running.
+    /// Turns that are running, without the overdue ones.
     pub turns: usize,
     /// The current [`concurrency`](crate::ConsumerBuilder::concurrency).
     pub turns_max: usize,
@@ -120,6 +120,8 @@ pub struct GroupCounts {
     pub active: usize,
     /// With a running turn.
     pub running: usize,
+    /// Whose turn is [overdue](GroupCondition::Overdue). They also count as running.
+    pub overdue: usize,
     /// Waiting for a concurrency slot, for their tenant, or for room in the progress.
     pub ready: usize,
     /// Waiting for a backoff, a postponement, a linger or the group interval to end.

@@ -78,6 +78,8 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Vec<bool> {
+        // They may be what is left of an overdue call that has failed.
+        turns.iter().for_each(|turn| self.end_overdue(turn.id(), now));
         let tenant = turns.first().and_then(|it| self.tenant_of_turn(it.id()));
         let is_over_limit = self.dependency.is_over_limit(tenant.as_ref());
         let is_down = self.dependency.is_down(tenant.as_ref());

@@ -21,9 +21,10 @@ const ABANDONED_MAX: u32 = 16;
 const ABANDONED_BACK_OFF: Duration = Duration::from_millis(100);
 
 impl State {
-    /// Puts the next turn for a stream into the empty `buffer`, unless `concurrency` deliveries are out.
+    /// Puts the next turn for a stream into the empty `buffer`, unless `concurrency` deliveries are out. Overdue ones
+    /// do not count.
     pub(crate) fn deliver(&mut self, buffer: &mut Vec<Turn>, now: Instant, effects: &mut Effects) {
-        if self.lifecycle.holders() < self.admission.concurrency() {
+        if self.lifecycle.holders() - self.running.overdue() < self.admission.concurrency() {
             self.take_turns(1, now, buffer, effects);
         }
         if !buffer.is_empty() {

@@ -75,7 +75,7 @@ impl State {
         }
         if claims_again {
             let targets = vec![Target { id, offset, replies: unbounded().0 }];
-            let drain_within = Some(self.config.options.drain_within);
+            let drain_within = Some(self.config.options.handoff_within);
             self.seeks.push(SeekJob { change: Change::ClaimAgain, targets, drain_within });
             self.seeks.start_drain(id);
             effects.wake_driver = true;

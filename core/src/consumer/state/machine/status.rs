@@ -106,6 +106,7 @@ impl State {
         let groups = GroupCounts {
             active: load.groups,
             running: self.open_turns(),
+            overdue: self.running.overdue(),
             ready: overview.ready,
             waiting: overview.waiting,
             deferred: self.waits.kept(),
@@ -117,7 +118,7 @@ impl State {
             near_retry_limit: self.failed_groups.near_retry_limit(),
         };
         let usage = Usage {
-            turns: self.open_turns(),
+            turns: self.open_turns().saturating_sub(groups.overdue),
             turns_max: self.turns_max(),
             records: load.held.records,
             records_max: budget.records,
@@ -141,7 +142,10 @@ impl State {
         let mut slowest = describe(overview.slowest);
         // The executor also lists kept turns.
         slowest.retain(|group| {
-            matches!(group.state, GroupCondition::Running | GroupCondition::SharingCall)
+            matches!(
+                group.state,
+                GroupCondition::Running | GroupCondition::Overdue | GroupCondition::SharingCall
+            )
         });
         let mut retrying = describe(self.failed_groups.newest_retrying(TOP_GROUPS));
         // A group whose retry has succeeded is noticed only by the next check.
@@ -254,14 +258,17 @@ impl State {
                 GroupState::Postponed { until } => Some(until.saturating_duration_since(now)),
                 _ => time.and_then(|time| self.due_in(scope.partition, explain.head, time, now)),
             };
-            let in_bulk = match explain.state {
-                GroupState::Running => self.running.bulk_state(scope, explain.head),
+            let of_call = match explain.state {
+                GroupState::Running => match self.running.overdue_since(scope) {
+                    Some(since) => Some((GroupCondition::Overdue, since)),
+                    None => self.running.bulk_state(scope, explain.head),
+                },
                 GroupState::Postponed { .. } if self.retries.is_postponed_with_bulk(scope) => {
                     Some((GroupCondition::WaitingForCall, explain.since))
                 }
                 _ => None,
             };
-            let (state, since) = in_bulk.unwrap_or_else(|| (explain.state.into(), explain.since));
+            let (state, since) = of_call.unwrap_or_else(|| (explain.state.into(), explain.since));
             (status.state, status.state_age) = (state, Some(now.saturating_duration_since(since)));
             status.head = Some(HeadRecord {
                 offset: explain.head,

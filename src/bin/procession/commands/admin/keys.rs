@@ -218,12 +218,12 @@ pub(super) fn remedies(server: &Server, group: &Value, names_log: bool) -> Vec<S
     let lines = match group["state"].as_str().unwrap_or_default() {
         // Suggest `skip` only for a blocked key. In the other states, an outage may be the cause, and not the record.
         "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
-        "running" | "handed_over" | "backing_off" | "postponed" | "paused"
+        "running" | "overdue" | "handed_over" | "backing_off" | "postponed" | "paused"
             if group["key_paused"] == true =>
         {
             vec![keyed("to end the pause", "resume")]
         }
-        "running" | "handed_over" => vec![
+        "running" | "overdue" | "handed_over" => vec![
             keyed("to cancel the turn and run it again", "retry --force"),
             keyed("to start no more turns", "pause"),
         ],
