@@ -11,7 +11,6 @@ use procession::{
     Budget, Bulk, CircuitBreaker, ConsumerBuilder, Failure, Handle, Letters, Policy, Retry, Turn,
 };
 use procession_memory::MemoryLog;
-use procession_testkit::CountAttempts;
 
 use crate::common::{ms, run_during};
 use crate::logs::{capture, count_logged};
@@ -53,8 +52,7 @@ impl Shop {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        let builder =
-            self.log.subscribe("test").count_attempts().for_production(self.parked.clone());
+        let builder = self.log.subscribe("test").for_production(self.parked.clone());
         builder.runtime(self.world.clone()).workers(1).seed(1)
     }
 
