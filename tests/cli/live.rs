@@ -193,22 +193,22 @@ fn the_last_hour_is_replayed_after_a_dry_run_and_a_partition_that_stays_is_named
 }
 
 #[test]
-fn a_replay_keeps_the_unfinished_records_that_a_plain_seek_would_drop() {
+fn a_live_seek_keeps_unfinished_records_unless_it_is_told_to_drop_them() {
     let (folder, log) = with_records(&[("a", "bad"), ("a", "2"), ("b", "3"), ("b", "4")]);
     let replica = Replica::start(&log, "web-1");
     replica.wait_for(&[2, 3]);
     wait_until(|| replica.handle.counts().groups_blocked == 1);
+    let drop = folder.run(&replica.admin("seek --to 3 --drop-unfinished"));
+    assert!(drop.err.contains("would drop") && drop.out.contains("forward 3"), "{drop:?}");
+    assert!(drop.out.ends_with("seek --to 3 --drop-unfinished --execute\n"), "{drop:?}");
     let plain = folder.run(&replica.admin("seek --to 3"));
-    assert!(plain.err.contains("unfinished") && plain.out.contains("forward 3"), "{plain:?}");
-    let replay = folder.run(&replica.admin("seek --to 3 --replay"));
-    assert!(replay.err.is_empty() && replay.out.contains("3 before the target"), "{replay:?}");
-    assert!(replay.out.ends_with("seek --to 3 --replay --execute\n"), "{replay:?}");
+    assert!(plain.out.contains("3 before the target"), "{plain:?}");
     let fields = "executed partitions/0/to partitions/0/target";
-    assert_eq!(folder.fields(&replica.admin("seek --to 3 --replay"), fields), json!([false, 0, 3]));
+    assert_eq!(folder.fields(&replica.admin("seek --to 3"), fields), json!([false, 0, 3]));
     assert_eq!(*replica.done.lock().unwrap(), [2, 3]);
 
     replica.is_fixed.store(true, Ordering::SeqCst);
-    let moved = paste(&folder, &plain.out, "to replay without dropping records, run: ");
+    let moved = paste(&folder, &plain.out, "to move them, run: ");
     assert!(moved.contains("moved 1 of 1 partitions"), "{moved}");
     wait_until(|| replica.done.lock().unwrap().len() == 6);
     let mut done = replica.done.lock().unwrap().clone();

@@ -82,19 +82,23 @@ fn status_and_explain_name_a_member_in_the_process_that_holds_the_log() {
 }
 
 #[test]
-fn a_seek_says_that_it_drops_records_and_a_replay_drops_none() {
+fn a_seek_keeps_unfinished_records_unless_it_is_told_to_drop_them() {
     let folder = with_orders();
     let seek = "seek orders --subscription billing --to";
     folder.refuses(&format!("{seek} 3 --replay"), 1, "no committed offset");
     folder.ok(&format!("{seek} 1 --execute"));
     let (plan, latest) = (folder.run(&format!("{seek} 3")), folder.run(&format!("{seek} latest")));
-    assert!(plan.err.contains("would drop") && plan.err.contains("add --replay"), "{plan:?}");
-    assert!(latest.err.contains("would drop") && !latest.err.contains("--replay"), "{latest:?}");
+    assert!(plan.out.contains("2 before the target"), "{plan:?}");
+    assert!(plan.err.contains("add --drop-unfinished"), "{plan:?}");
+    assert!(latest.err.contains("would drop"), "{latest:?}");
 
-    assert!(folder.ok(&format!("{seek} 3 --replay")).contains("2 before the target"));
-    assert_eq!(folder.fields(&format!("{seek} 3 --replay --execute"), "to target"), json!([1, 3]));
-    let dropped = folder.run(&format!("{seek} 3 --execute"));
+    for target in ["3", "-0s", "latest --replay"] {
+        folder.ok(&format!("{seek} {target} --execute"));
+        assert_eq!(folder.fields("status orders", "lag"), json!([4]), "{target}");
+    }
+    let dropped = folder.run(&format!("{seek} 3 --drop-unfinished --execute"));
     assert!(dropped.err.contains("has dropped"), "{dropped:?}");
+    assert_eq!(consume(folder.open("orders").subscribe("billing")).0, [3, 4]);
 }
 
 #[test]
@@ -234,7 +238,7 @@ fn a_parked_group_is_explained_with_its_error_and_survives_a_seek() {
     assert!(text.contains(&format!("procession parked redrive --log parked {key}")), "{text}");
 
     append(&folder.open("orders"), [("a", "3")]);
-    folder.ok("seek orders --subscription billing --to 6 --execute");
+    folder.ok("seek orders --subscription billing --to 6 --drop-unfinished --execute");
     let error = consume(folder.open("orders").subscribe("billing")).1.unwrap();
     assert!(error.to_string().contains("keys are held"), "{error}");
     assert_eq!(consume(park()).0, [0; 0]);

@@ -80,6 +80,35 @@ fn a_seek_delivers_every_record_from_its_target() {
 }
 
 #[test]
+fn a_seek_drops_a_backlog_only_at_the_latest_offset_or_on_request() {
+    let future = SeekTo::Time(Timestamp::from_millis(i64::MAX));
+    let eighth = SeekTo::Offset(Offset::new(8));
+    for (to, drops, first) in
+        [(future, false, 2), (eighth, false, 2), (eighth, true, 8), (SeekTo::Latest, false, 10)]
+    {
+        let log = log_of(1, round_robin(3, 2));
+        finish(&log);
+        block_on(fill(log.clone(), round_robin(3, 8)));
+        let seek = log.offsets("test").seek(to);
+        block_on(if drops { seek.drop_unfinished() } else { seek }.execute()).unwrap();
+        assert_eq!(finish(&log), Vec::from_iter(first..10), "{to:?}");
+    }
+}
+
+#[test]
+fn a_seek_keeps_the_backlog_of_a_partition_that_has_no_progress_yet() {
+    for only_second in [false, true] {
+        let log = log_of(2, round_robin(40, 40));
+        let seek = |to| log.offsets("test").seek(to);
+        block_on(seek(SeekTo::Earliest).partition(FIRST).execute()).unwrap();
+        let future = seek(SeekTo::Time(Timestamp::from_millis(i64::MAX)));
+        let future = if only_second { future.partition(Partition::new(1)) } else { future };
+        block_on(future.execute()).unwrap();
+        assert_eq!(finish(&log).len(), 40);
+    }
+}
+
+#[test]
 fn a_seek_creates_a_subscription_and_can_move_one_partition() {
     let log = log_of(2, round_robin(40, 40));
     let moved = block_on(log.offsets("test").seek(SeekTo::Latest).execute()).unwrap();

@@ -549,7 +549,7 @@ def test_old_parked_keys_do_not_hide_the_newest_error(run: Run, browser: Browser
     check_console(browser)
 
 
-def test_a_seek_keeps_unfinished_records_unless_the_box_is_cleared(run: Run, browser: Browser) -> None:
+def test_a_seek_keeps_unfinished_records_unless_the_box_is_checked(run: Run, browser: Browser) -> None:
     form, summary, plan = "//*[@id='seek-form']", "//*[@id='seek-summary']", "//*[@id='seek-partitions']"
     run.cli("send", "orders", "--key", "order", "--partitions=1", given="order\nstuck\nother\nother\n")
     script = '[ "$PROCESSION_KEY" = other ] || [ -e fixed ] || exit 65; echo "$PROCESSION_KEY"'
@@ -557,13 +557,13 @@ def test_a_seek_keeps_unfinished_records_unless_the_box_is_cleared(run: Run, bro
     browser.wait_for_text("//*[@id='tiles']", "1 blocked")
     wait_until(lambda: len(consumer.lines()) == 2, "the other key")
 
-    browser.click(f"{form}//input[@name='replay']")
+    browser.click(f"{form}//input[@name='drop']")
     browser.use(f"{form}/input[@name='target']", "value", {"text": "2\n"})
     browser.submit("token", TOKEN)
     browser.wait_for_text(summary, "The unfinished records before the new position would be dropped")
     browser.wait_for_text(plan, "forward 2")
 
-    browser.click(f"{form}//input[@name='replay']")
+    browser.click(f"{form}//input[@name='drop']")
     browser.click("//*[@id='seek-plan']")
     browser.wait_for_text(plan, "2 before the target")
     assert "dropped" not in browser.text(summary)
@@ -573,9 +573,9 @@ def test_a_seek_keeps_unfinished_records_unless_the_box_is_cleared(run: Run, bro
     browser.wait_for_text(summary, "Moved 1 of 1 partition")
     wait_until(lambda: sorted(consumer.lines()) == ["other"] * 4 + ["stuck"], "the replay and the stuck record")
 
-    # The box is checked when the page opens, and does not keep `latest` from dropping a backlog.
+    # The box is clear when the page opens, and `latest` does not need it.
     browser.post("/refresh", {})
-    assert browser.post("/execute/sync", {"script": "return document.forms['seek-form'].replay.checked", "args": []})
+    assert browser.post("/execute/sync", {"script": "return !document.forms['seek-form'].drop.checked", "args": []})
     browser.use(f"{form}/input[@name='target']", "value", {"text": "latest\n"})
     browser.wait_for_text(summary, "This would move 1 of 1 partition to latest")
     check_console(browser)

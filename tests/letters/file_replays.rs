@@ -122,7 +122,7 @@ fn park_across_a_gap(before: &str) -> Logs {
 fn a_replay_of_records_before_parked_ones_across_a_retention_gap_is_refused() {
     for discards in [false, true] {
         let logs = park_across_a_gap("yz");
-        let seek = |to| logs.source.offsets("test").seek(to);
+        let seek = |to| logs.source.offsets("test").seek(to).drop_unfinished();
         block_on(seek(SeekTo::Earliest).execute()).unwrap();
         let error = run(logs.builder(), "").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Trimmed);

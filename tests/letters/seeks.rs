@@ -28,7 +28,8 @@ fn offsets(shop: &Shop) -> SubscriptionOffsets {
 }
 
 fn seek(shop: &Shop, to: u64) {
-    block_on(offsets(shop).seek(SeekTo::Offset(Offset::new(to))).execute()).unwrap();
+    let seek = offsets(shop).seek(SeekTo::Offset(Offset::new(to))).drop_unfinished();
+    block_on(seek.execute()).unwrap();
     shop.fix_handler();
     shop.done.lock().unwrap().clear();
 }

@@ -198,7 +198,7 @@ impl Operator {
     async fn seek(&self, to: SeekTo) -> Result<Reply, Error> {
         let to: Replays = if self.is_live() {
             let seek = |it: &Handle| {
-                let seek = it.seek(to);
+                let seek = it.seek(to).drop_unfinished();
                 async move { seek.execute().await }
             };
             let Some(reports) = self.ask_members(seek, "seek refused in a handover").await else {
@@ -209,7 +209,7 @@ impl Operator {
             let moved = moved.filter_map(|row| Some((row.partition, row.to?..row.end?)));
             moved.inspect(|_| self.world.fire("live seek")).collect()
         } else {
-            let moved = self.logs.offsets.seek(to).execute().await?;
+            let moved = self.logs.offsets.seek(to).drop_unfinished().execute().await?;
             moved.iter().map(|seek| (seek.partition, seek.to..seek.end)).collect()
         };
         let mut kept = None;

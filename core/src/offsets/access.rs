@@ -29,6 +29,13 @@ impl Access {
         self.store.read(&self.key(partition)).await
     }
 
+    /// Whether the subscription has no progress in any partition of the log.
+    pub(super) async fn is_new(&self) -> Result<bool, Error> {
+        let info = self.log.info();
+        let keys = self.store.list_of(&self.subscription, std::slice::from_ref(&info)).await?;
+        Ok(keys.iter().all(|key| key.log != info.uuid))
+    }
+
     /// Refuses a change that the subscription would not see.
     pub(super) async fn check_store(&self, action: &str) -> Result<(), Error> {
         let partitions = (0..self.log.readable_partitions().get()).map(Partition::new);

@@ -22,7 +22,7 @@ use self::access::Access;
 use self::barriers::Planned;
 pub(crate) use self::elsewhere::note_elsewhere;
 pub use self::seek::{PartitionSeek, SeekRequest};
-pub(crate) use self::seek::{moved as progress_after_seek, replayed_from};
+pub(crate) use self::seek::{UnfinishedRecords, moved as progress_after_seek, replayed_from};
 pub use self::skip::{SkipRequest, SkippedRecord};
 pub use self::target::SeekTo;
 use crate::Error;

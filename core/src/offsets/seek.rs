@@ -16,11 +16,12 @@ const CLAIMS_MAX: usize = 32;
 
 /// A seek that has not run yet, created by [`SubscriptionOffsets::seek`](crate::SubscriptionOffsets::seek).
 ///
-/// Afterwards, every record below the new position is finished and every other one is delivered, whether or not it
-/// ran before. Finished ranges, the cursors of isolated groups and crash counts are discarded.
+/// Every record from the new position on is delivered, whether or not it ran before. Finished ranges, the cursors of
+/// isolated groups and crash counts are discarded.
 ///
-/// **Unfinished records below the new position never run.** Even a seek into the past can drop some, if a key has been
-/// waiting for longer. Use [`replay`](Self::replay) unless you mean to drop records.
+/// A partition whose oldest unfinished record is below the target resumes at that record, so the finished records
+/// between the two run again too. Only a seek to [`Latest`](SeekTo::Latest), or one with
+/// [`drop_unfinished`](Self::drop_unfinished), drops records. A new subscription starts at the target.
 ///
 /// # Dead letters and parked groups
 /// The next run retires the dead letters of records that it delivers again. The others stay, and their groups stay
@@ -50,7 +51,26 @@ pub struct SeekRequest {
     access: Access,
     to: SeekTo,
     partition: Option<Partition>,
-    replays: bool,
+    unfinished: UnfinishedRecords,
+}
+
+/// What a request says about the unfinished records below its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnfinishedRecords {
+    ByTarget,
+    Keep,
+    Drop,
+}
+
+impl UnfinishedRecords {
+    /// Whether a partition may have to resume below the target.
+    pub(crate) const fn can_hold_back(self, to: SeekTo) -> bool {
+        match self {
+            Self::ByTarget => matches!(to, SeekTo::Offset(_) | SeekTo::Time(_)),
+            Self::Keep => true,
+            Self::Drop => false,
+        }
+    }
 }
 
 /// The old and new position of one partition.
@@ -63,7 +83,7 @@ pub struct PartitionSeek {
     pub from: Option<Offset>,
     /// The offset at which delivery resumes.
     pub to: Offset,
-    /// The offset that was asked for. A [replay](SeekRequest::replay) may resume below it.
+    /// The offset that was asked for. Delivery resumes below it if records are unfinished there.
     pub target: Offset,
     /// The end of the partition.
     pub end: Offset,
@@ -71,7 +91,7 @@ pub struct PartitionSeek {
 
 impl SeekRequest {
     pub(super) const fn new(access: Access, to: SeekTo) -> Self {
-        Self { access, to, partition: None, replays: false }
+        Self { access, to, partition: None, unfinished: UnfinishedRecords::ByTarget }
     }
 
     /// Moves only this partition. If the subscription is new, the others then start at their earliest offsets.
@@ -80,12 +100,16 @@ impl SeekRequest {
         self
     }
 
-    /// Drops no record: a partition whose oldest unfinished record is below the target resumes at that record. The
-    /// finished records between the two then run again too.
-    ///
-    /// A partition without progress is refused with [`NotFound`](ErrorKind::NotFound).
+    /// Moves to the target even if records below it are unfinished. Those never run.
+    pub const fn drop_unfinished(mut self) -> Self {
+        self.unfinished = UnfinishedRecords::Drop;
+        self
+    }
+
+    /// Never moves a partition forward, not even to [`Latest`](SeekTo::Latest), and creates no subscription: a
+    /// partition without progress is refused with [`NotFound`](ErrorKind::NotFound).
     pub const fn replay(mut self) -> Self {
-        self.replays = true;
+        self.unfinished = UnfinishedRecords::Keep;
         self
     }
 
@@ -160,7 +184,7 @@ impl SeekRequest {
     async fn resolve(&self) -> Result<Vec<PartitionSeek>, Error> {
         self.access.check_store(ACTION).await?;
         let mut seeks = self.positions().await?;
-        if self.replays {
+        if self.unfinished.can_hold_back(self.to) {
             self.keep_unfinished(&mut seeks).await?;
         }
         let moved = seeks.iter().map(|seek| (seek.partition, seek.to)).collect();
@@ -169,15 +193,21 @@ impl SeekRequest {
     }
 
     async fn keep_unfinished(&self, seeks: &mut [PartitionSeek]) -> Result<(), Error> {
-        for (seek, start) in seeks.iter_mut().zip(self.offsets(Position::Earliest).await?) {
-            let Some(progress) = self.access.read(seek.partition).await? else {
+        for seek in &mut *seeks {
+            seek.from = self.access.read(seek.partition).await?.map(|progress| progress.next);
+            if seek.from.is_none() && self.unfinished == UnfinishedRecords::Keep {
                 return Err(self.access.error_in(ErrorKind::NotFound, ACTION, seek.partition).with_hint(
                     "it has no committed offset, so nothing can be replayed; check the subscription's name, or seek \
                      without `replay` (--replay)",
                 ));
-            };
-            (seek.from, seek.to) =
-                (Some(progress.next), replayed_from(seek.target, progress.next, start));
+            }
+        }
+        if seeks.iter().all(|seek| seek.from.is_none()) && self.access.is_new().await? {
+            return Ok(());
+        }
+        for (seek, start) in seeks.iter_mut().zip(self.offsets(Position::Earliest).await?) {
+            // A partition that was added while the subscription was stopped has only unfinished records.
+            seek.to = replayed_from(seek.target, seek.from.unwrap_or(start), start);
         }
         Ok(())
     }
@@ -222,7 +252,8 @@ impl SeekRequest {
         let planned = seek.from;
         seek.from = claimed.as_ref().map(|(_, progress)| progress.next);
         if seek.from < planned {
-            let hint = "another command has moved it back meanwhile; nothing was changed; repeat the replay";
+            let hint =
+                "another command has moved it back meanwhile; nothing was changed; repeat the seek";
             return Err(self
                 .access
                 .error_in(ErrorKind::Mismatch, ACTION, partition)

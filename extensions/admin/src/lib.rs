@@ -76,9 +76,9 @@
 //!   how many it `dropped`. `error` narrows the selection to the keys whose error contains that text,
 //!   and may stand alone. The status is 400 if the text is empty, and 404 if it selects no key.
 //! - `/api/seek` takes `to` (`earliest`, `latest`, an offset, a time, or one before now such as
-//!   `-1h`), and optionally `log`, `partition`, `forget=true` and `replay=true`. Without `replay`, a
-//!   partition whose `to` is above its `from` drops unfinished records. With it, a partition that
-//!   resumes below the requested offset has that as `target`. `/api/skip` takes `partition`,
+//!   `-1h`), and optionally `log`, `partition`, `forget=true` and `drop_unfinished=true`. Without the
+//!   last, only a seek to `latest` drops unfinished records, and `replay=true` prevents that too. A
+//!   partition that resumes below the requested offset has that as `target`. `/api/skip` takes `partition`,
 //!   `offset` and optionally `log`. Both are dry runs without `execute=true`. They return the
 //!   `partitions`, each with `moved` or a `reason`, and cancel turns that run for another 20 s.
 //!

@@ -23,7 +23,8 @@ fn a_seek_that_would_reorder_a_moved_group_is_refused() {
     let site = Site::new(1);
     let records = site.backlog(2, 3, &[2]);
     let seek = |to, partition| {
-        block_on(site.log.offsets("test").seek(to).partition(Partition::new(partition)).execute())
+        let seek = site.log.offsets("test").seek(to).drop_unfinished();
+        block_on(seek.partition(Partition::new(partition)).execute())
     };
     // Only the first record of `g1` in partition 1 waits for partition 0.
     let error = seek(SeekTo::Offset(Offset::new(1)), 1).unwrap_err();

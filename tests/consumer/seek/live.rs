@@ -57,7 +57,7 @@ fn a_live_seek_replays_in_order_and_its_dry_run_changes_nothing() {
 }
 
 #[test]
-fn a_replay_keeps_the_records_of_a_key_that_has_waited_since_before_its_target() {
+fn a_seek_keeps_the_records_of_a_key_that_has_waited_since_before_its_target() {
     let (world, log, effects) = (Virtual::new(), log_of(1, round_robin(3, 9)), Effects::default());
     let target = SeekTo::Offset(Offset::new(6));
     let error = block_on(log.offsets("test").seek(target).replay().execute()).unwrap_err();
@@ -69,11 +69,12 @@ fn a_replay_keeps_the_records_of_a_key_that_has_waited_since_before_its_target()
         async |handle| {
             handle.pause_group("g1");
             world.sleep(ms(500)).await;
-            assert_eq!(outcomes(&handle.seek(target).dry_run().await.unwrap()), [Ok((1, 6))]);
-            let stopped = log.offsets("test").seek(target).replay().dry_run().await.unwrap();
+            let dropping = handle.seek(target).drop_unfinished().dry_run().await.unwrap();
+            assert_eq!(outcomes(&dropping), [Ok((1, 6))]);
+            let stopped = log.offsets("test").seek(target).dry_run().await.unwrap();
             assert_eq!((stopped[0].to.get(), stopped[0].target.get()), (1, 6));
 
-            let replay = handle.seek(target).replay();
+            let replay = handle.seek(target);
             let plan = replay.dry_run().await.unwrap();
             assert_eq!(
                 (outcomes(&plan), plan.partitions[0].target),

@@ -12,7 +12,7 @@ use super::handle::Handle;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::{NotMoved, PartitionMove, SeekReport};
 use crate::consumer::state::{Change, Reply, SeekJob, Target};
-use crate::offsets::{PartitionSeek, SeekTo};
+use crate::offsets::{PartitionSeek, SeekTo, UnfinishedRecords};
 use crate::runtime::BoxFuture;
 use crate::types::{LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
@@ -26,7 +26,7 @@ impl Handle {
     ///
     /// ```
     /// # async fn f(handle: procession_core::Handle) -> Result<(), procession_core::Error> {
-    /// let report = handle.seek("-1h".parse()?).replay().execute().await?;
+    /// let report = handle.seek("-1h".parse()?).execute().await?;
     /// for it in &report.partitions {
     ///     match it.not_moved {
     ///         None => println!("{} {}: {:?} to {:?}", it.log, it.partition, it.from, it.to),
@@ -41,7 +41,7 @@ impl Handle {
             to,
             partitions: BTreeSet::new(),
             forgets: false,
-            replays: false,
+            unfinished: UnfinishedRecords::ByTarget,
         }
     }
 
@@ -68,7 +68,7 @@ pub struct LiveSeek {
     to: SeekTo,
     partitions: BTreeSet<Partition>,
     forgets: bool,
-    replays: bool,
+    unfinished: UnfinishedRecords,
 }
 
 impl LiveSeek {
@@ -84,10 +84,16 @@ impl LiveSeek {
         self
     }
 
-    /// Drops no record: a partition whose oldest unfinished record is below the target resumes at that record. **Without
-    /// it, the unfinished records below the target never run.**
+    /// Moves to the target even if records below it are unfinished. Those never run. Without this, a partition resumes at
+    /// its oldest unfinished record if that is earlier, unless the target is [`Latest`](SeekTo::Latest).
+    pub const fn drop_unfinished(mut self) -> Self {
+        self.unfinished = UnfinishedRecords::Drop;
+        self
+    }
+
+    /// Never moves a partition forward, not even to [`Latest`](SeekTo::Latest).
     pub const fn replay(mut self) -> Self {
-        self.replays = true;
+        self.unfinished = UnfinishedRecords::Keep;
         self
     }
 
@@ -166,7 +172,8 @@ impl LiveSeek {
                 return Err(request.error(ErrorKind::NotFound, hint));
             }
             let is_exact = matches!(self.to, SeekTo::Offset(_));
-            let change = Change::Seek { is_exact, forgets: self.forgets, replays: self.replays };
+            let replays = self.unfinished.can_hold_back(self.to);
+            let change = Change::Seek { is_exact, forgets: self.forgets, replays };
             let mut targets = Vec::new();
             for (log, seeks) in logs.into_iter().zip(seeks) {
                 let id = |seek: &PartitionSeek| PartitionId::new(log, seek.partition);

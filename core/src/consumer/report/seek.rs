@@ -41,7 +41,7 @@ pub struct PartitionMove {
     pub from: Option<Offset>,
     /// The lowest unfinished offset after the change. If it was not moved, the target of a seek.
     pub to: Option<Offset>,
-    /// The offset that a seek asked for. A [replay](crate::LiveSeek::replay) may resume below it.
+    /// The offset that a seek asked for. Delivery resumes below it if records are unfinished there.
     pub target: Option<Offset>,
     /// The end of the partition when the seek was called; `None` for a skip.
     pub end: Option<Offset>,

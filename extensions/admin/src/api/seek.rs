@@ -18,6 +18,7 @@ use crate::refusal::Refusal;
 /// Turns are cancelled after this time, so that the answer precedes the timeout of the request.
 const DRAIN_WITHIN: Duration = Duration::from_secs(20);
 const INBOX_DROPS: &str = "the inbox will drop the replayed records that it has applied; to apply them again, seek with `forget` (--forget)";
+const REPLAY_AND_DROP: &str = "`replay` keeps the records that `drop_unfinished` drops; omit one";
 const TURN_RUNS: &str = "the record's handler is still running; its key continues when the handler has ended; \
                          restart the member only if it never does";
 
@@ -32,6 +33,8 @@ pub(crate) struct SeekParams {
     forget: bool,
     #[serde(default)]
     replay: bool,
+    #[serde(default)]
+    drop_unfinished: bool,
     #[serde(default)]
     execute: bool,
 }
@@ -52,9 +55,12 @@ pub(crate) async fn seek(
     if params.forget {
         seek = seek.forget();
     }
-    if params.replay {
-        seek = seek.replay();
-    }
+    seek = match (params.replay, params.drop_unfinished) {
+        (true, true) => return Err(Refusal::bad_request(REPLAY_AND_DROP.to_owned())),
+        (true, false) => seek.replay(),
+        (false, true) => seek.drop_unfinished(),
+        (false, false) => seek,
+    };
     let report = if params.execute { seek.execute().await } else { seek.dry_run().await };
     let mut answer = answer(&report.map_err(refusal)?, params.execute);
     answer["to"] = to.to_string().into();

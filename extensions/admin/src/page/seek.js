@@ -9,11 +9,11 @@
     html("input", { name: "forget", type: "checkbox" }),
     " inbox forgets",
   );
-  const replay = html(
+  const drop = html(
     "label",
-    { class: "muted", title: "Resumes at the oldest unfinished record if that is before the position. It does not apply to latest" },
-    html("input", { name: "replay", type: "checkbox", checked: true }),
-    " keep unfinished records",
+    { class: "muted", title: "The unfinished records before the position never run. A seek to latest always drops them" },
+    html("input", { name: "drop", type: "checkbox" }),
+    " drop unfinished records",
   );
   const form = html(
     "form",
@@ -22,7 +22,7 @@
     input("target", "Position or offset", ""),
     input("partition", "Partition", ""),
     input("log", "Log", ""),
-    replay,
+    drop,
     forget,
     html("button", { id: "seek-plan" }, "Plan"),
   );
@@ -46,7 +46,7 @@
     Object.assign(fields.target, { required: true, placeholder: isSeek ? "-1h, earliest, latest, offset" : "offset" });
     Object.assign(fields.partition, { required: !isSeek, placeholder: isSeek ? "all partitions" : "partition" });
     fields.log.placeholder = isSeek ? "all logs" : "log, if there are several";
-    forget.hidden = replay.hidden = !isSeek;
+    forget.hidden = drop.hidden = !isSeek;
     showTable(table, [], []);
     show(summary);
   }
@@ -102,7 +102,8 @@
   }
 
   async function execute(route, params, text) {
-    const seeks = params.replay ? "The records from the new position on run again." : "Records before the new position will not run, and those after it run again.";
+    const drops = params.drop_unfinished || params.to === "latest";
+    const seeks = drops ? "Records before the new position will not run, and those after it run again." : "The records from the new position on run again.";
     const loses = route === "skip" ? "It will never run." : seeks;
     if (!(await confirmAction(route === "skip" ? "Skip" : "Seek", `${text} ${loses}`))) return;
     reset();
@@ -118,8 +119,8 @@
     reset();
     const [route, asked] = [fields.route.value, version];
     const value = (name) => fields[name].value.trim() || undefined;
-    const replay = (fields.replay.checked && value("target") !== "latest") || undefined;
-    const target = route === "skip" ? { offset: value("target") } : { to: value("target"), forget: fields.forget.checked, replay };
+    const drop_unfinished = fields.drop.checked || undefined;
+    const target = route === "skip" ? { offset: value("target") } : { to: value("target"), forget: fields.forget.checked, drop_unfinished };
     const params = { consumer: status.consumer, log: value("log"), partition: value("partition"), ...target };
     const plan = await post(route, params, () => version === asked);
     // The plan has the instant that a relative time stood for.

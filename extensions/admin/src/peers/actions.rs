@@ -191,7 +191,7 @@ async fn release_everywhere(call: &Call<'_>, selection: &Selection) -> Outcome {
 
 /// Seeks or skips. Each replica moves its own partitions, all at the same time.
 pub(super) async fn seek(mut call: Call<'_>, selection: &Selection) -> Response {
-    call.query = seek::pin_time(&call.query);
+    call.query = seek::pin_replay(&seek::pin_time(&call.query));
     let is_executed = selection.execute.as_deref() == Some("true");
     let (started, peers) = (Instant::now(), call.find_peers().await);
     // A replay cannot be undone, and the operator may have meant the other log.

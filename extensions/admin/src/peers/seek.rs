@@ -18,6 +18,21 @@ pub(super) fn pin_time(query: &str) -> String {
     pairs.collect::<Vec<_>>().join("&")
 }
 
+/// Adds `replay=true` to a seek that keeps unfinished records, because a replica of 0.1 drops them without it.
+pub(super) fn pin_replay(query: &str) -> String {
+    let uri = format!("/?{query}").parse::<Uri>().ok();
+    let pairs = uri.and_then(|uri| Query::<BTreeMap<String, String>>::try_from_uri(&uri).ok());
+    let keeps = pairs.is_some_and(|Query(pairs)| {
+        pairs.get("to").is_some_and(|to| to != "latest")
+            && pairs.get("drop_unfinished").is_none_or(|drops| drops != "true")
+    });
+    if !keeps {
+        return query.to_owned();
+    }
+    let others = query.split('&').filter(|pair| !["replay=true", "replay=false"].contains(pair));
+    others.chain(["replay=true"]).collect::<Vec<_>>().join("&")
+}
+
 /// Merges the answers of several replicas. A partition is moved if one of them has moved it, and otherwise has the
 /// reason of its owner. `unanswered` names the replicas that gave no answer.
 pub(super) fn merge(answers: Vec<Value>, unanswered: &[String]) -> Value {
@@ -88,6 +103,16 @@ mod tests {
         }
         for query in ["", "to=7", "to=soon&log=-1h"] {
             assert_eq!(pin_time(query), query);
+        }
+    }
+
+    #[test]
+    fn peers_are_told_to_keep_unfinished_records_unless_the_seek_drops_them() {
+        for query in ["to=7", "replay=false&to=7", "to=7&replay=true"] {
+            assert_eq!(pin_replay(query), "to=7&replay=true");
+        }
+        for query in ["to=latest", "to=7&drop_unfinished=true", "partition=0&offset=7"] {
+            assert_eq!(pin_replay(query), query);
         }
     }
 

@@ -29,6 +29,21 @@ fn a_seek_is_a_dry_run_until_it_is_executed() {
 }
 
 #[test]
+fn a_seek_keeps_unfinished_records_unless_it_is_told_to_drop_them() {
+    for (option, handled) in [("", &["1", "2", "3"][..]), ("&drop_unfinished=true", &["3"])] {
+        let app = App::parking();
+        let client = app.serve();
+        wait_until(|| app.handle.partitions().len() == 1);
+        app.handle.pause();
+        ["1", "2", "3"].iter().for_each(|payload| app.send("a", payload));
+        let answer = client.post(&format!("/api/seek?to=2&execute=true{option}")).ok();
+        assert_eq!(answer["complete"], true);
+        app.handle.resume();
+        app.wait_for_handled(handled);
+    }
+}
+
+#[test]
 fn a_skip_lets_a_blocked_key_continue() {
     let app = App::with(Policy::Block);
     let client = app.serve();
@@ -72,6 +87,7 @@ fn a_wrong_target_is_refused() {
         ("seek?to=0&partition=1", 404, "partition 1"),
         ("seek?to=0&log=refunds", 404, "refunds"),
         ("seek?to=0&forget=true", 400, "no inbox"),
+        ("seek?to=0&replay=true&drop_unfinished=true", 400, "omit one"),
         ("skip?partition=0", 400, "`offset`"),
         ("skip?partition=0&offset=0", 400, "no records"),
         ("skip?partition=3&offset=0", 404, "does not exist"),

@@ -13,11 +13,11 @@ use crate::output::{Output, json, note};
 ///
 /// Prints the old and new positions, and changes them only with --execute, which is refused while the subscription
 /// has members. Every record from the new position on is delivered again, even if it was parked or dead-lettered.
-/// Groups that are parked below the new position stay parked. Other unfinished records below it are dropped, unless you
-/// add --replay.
+/// Groups that are parked below the new position stay parked. A partition with other unfinished records below the
+/// position resumes at the oldest of them, unless you seek to `latest` or add --drop-unfinished.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession seek data/orders --subscription billing --to -1h --replay
+  procession seek data/orders --subscription billing --to -1h
   procession seek data/orders --subscription billing --to 1042 --partition 3 --execute
   procession seek kafka://localhost:9092/orders --subscription billing --to 2026-03-01T08:00:00Z")]
 pub(crate) struct Args {
@@ -32,7 +32,10 @@ pub(crate) struct Args {
     /// Move only this partition
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
-    /// Drop no record: resume at a partition's oldest unfinished record if that is below the position
+    /// Drop the unfinished records below the position, so that they never run
+    #[arg(long, conflicts_with = "replay")]
+    drop_unfinished: bool,
+    /// Never move forward, and refuse a partition without a committed offset
     #[arg(long)]
     replay: bool,
     /// Commit the new positions
@@ -55,9 +58,13 @@ struct Row<'a> {
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
-    let Args { log, subscription, to, partition, replay, execute } = &args;
+    let Args { log, subscription, to, partition, drop_unfinished, replay, execute } = &args;
     let request = |offsets: SubscriptionOffsets| {
-        let seek = if *replay { offsets.seek(*to).replay() } else { offsets.seek(*to) };
+        let seek = match (replay, drop_unfinished) {
+            (true, _) => offsets.seek(*to).replay(),
+            (_, true) => offsets.seek(*to).drop_unfinished(),
+            _ => offsets.seek(*to),
+        };
         match partition {
             Some(number) => seek.partition(Partition::new(*number)),
             None => seek,
@@ -77,9 +84,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         executed: *execute,
     };
     let rows: Vec<_> = seeks.iter().map(row).collect();
-    if !replay {
-        warn_of_drops(rows.iter().map(|row| (row.from, row.to)), *to, *execute);
-    }
+    let drops = *drop_unfinished || *to == SeekTo::Latest && !replay;
+    note_unfinished(rows.iter().map(|row| (row.from, row.to, row.target)), drops, *execute);
     if seeks.iter().any(|seek| seek.from.is_some_and(|from| seek.to < from)) {
         note(
             &"a SQL inbox skips the records that it has already applied; to apply them again, run \
@@ -116,27 +122,32 @@ fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
     format!("{}{result}\n", table.print(None))
 }
 
-/// Warns if a partition moves forward, given its old and new offset. Returns whether a replay is then worth offering.
-pub(super) fn warn_of_drops(
-    moves: impl Iterator<Item = (Option<u64>, u64)>,
-    to: SeekTo,
+/// Says what becomes of the unfinished records below the target. Each move has a partition's old and new offset, and
+/// the requested one if it resumes below that.
+pub(super) fn note_unfinished(
+    moves: impl Iterator<Item = (Option<u64>, u64, Option<u64>)>,
+    drops: bool,
     execute: bool,
-) -> bool {
-    let partitions = moves.filter(|(from, to)| from.is_some_and(|from| from < *to)).count();
+) {
+    let affected = moves.filter(|(from, to, target)| match drops {
+        true => from.is_some_and(|from| from < *to),
+        false => target.is_some(),
+    });
+    let partitions = affected.count();
     if partitions == 0 {
-        return false;
+        return;
     }
-    let verb = if execute { "has dropped" } else { "would drop" };
-    let remedy = match (to, execute) {
-        (SeekTo::Latest, _) => "",
-        (_, false) => "; to replay without dropping any, add --replay",
-        (_, true) => "; to run them, seek each such partition back to its offset in FROM",
+    let (verb, remedy) = match (drops, execute) {
+        (true, true) => {
+            ("has dropped", "; to run them, seek each such partition back to its offset in FROM")
+        }
+        (true, false) => ("would drop", ""),
+        (false, _) => ("keeps", "; to drop them, add --drop-unfinished"),
     };
     let s = if partitions == 1 { "" } else { "s" };
     note(&format!(
-        "this seek {verb} the unfinished records below the new position in {partitions} partition{s}{remedy}"
+        "this seek {verb} the unfinished records below the target in {partitions} partition{s}{remedy}"
     ));
-    to != SeekTo::Latest
 }
 
 /// How far a partition moves. `target` is the requested offset, if a replay resumes below it.

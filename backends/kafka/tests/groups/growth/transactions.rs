@@ -55,7 +55,11 @@ fn a_seek_passes_the_records_behind_an_open_transaction() {
     let offsets = topic.log().offsets(&*topic.site.subscription);
     let future = SeekTo::Time(Timestamp::from_millis(i64::MAX / 2));
     for to in [SeekTo::Latest, future, SeekTo::Offset(Offset::new(4))] {
-        assert_eq!(block_on(offsets.seek(to).execute()).unwrap()[0].to.get(), 4, "{to:?}");
+        assert_eq!(
+            block_on(offsets.seek(to).drop_unfinished().execute()).unwrap()[0].to.get(),
+            4,
+            "{to:?}"
+        );
     }
     topic.finish(topic.builder());
     producer.commit_transaction(PATIENCE).unwrap();

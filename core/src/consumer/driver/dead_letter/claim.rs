@@ -542,7 +542,8 @@ async fn check_replay(
     let error = engine.config.error(ErrorKind::Trimmed).in_partition(partition).at_offset(offset);
     Err(error.with_hint(format!(
         "cannot replay this record in order: a later record with {key} is parked, and retention has deleted \
-         the source of that one; seek to offset {} or later and redrive the key first, or discard its parked records",
+         the source of that one; seek to offset {} or later with `drop_unfinished` (--drop-unfinished) and redrive the \
+         key first, or discard its parked records",
         offset.after()
     )))
 }

@@ -76,7 +76,7 @@ crate::on_each_database! {
                 (it.applied, it.pending, it.missing)
             };
             assert_eq!(counts().await, (0, 1, 0));
-            log.offsets("s").seek(SeekTo::Offset(Offset::new(1))).execute().await.unwrap();
+            log.offsets("s").seek(SeekTo::Offset(Offset::new(1))).drop_unfinished().execute().await.unwrap();
             assert_eq!(counts().await, (0, 0, 1));
             log.offsets("s").seek(SeekTo::Earliest).execute().await.unwrap();
             drain(&inbox, log.subscribe("s").until_end()).await;

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::answer::{items, key, require_complete, text, words};
 use super::server::{Query, Server};
-use crate::commands::seek::{change_of, warn_of_drops};
+use crate::commands::seek::{change_of, note_unfinished};
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
 use crate::output::table::{Side, Table};
@@ -13,8 +13,9 @@ use crate::output::{Output, note};
 
 /// Move the running subscription to the earliest or latest record, an offset or a time
 ///
-/// Prints the old and new positions of all logs, and changes them only with --execute. Unfinished records below
-/// the new position are dropped, unless you add --replay. The exit code is 1 if a partition is not moved.
+/// Prints the old and new positions of all logs, and changes them only with --execute. A partition with unfinished
+/// records below the position resumes at the oldest of them, unless you seek to `latest` or add --drop-unfinished. The
+/// exit code is 1 if a partition is not moved.
 #[derive(Debug, clap::Args)]
 pub(super) struct SeekArgs {
     /// `earliest`, `latest`, an offset, an RFC 3339 time, a date (at 00:00 UTC), or a time before now such as -1h
@@ -26,7 +27,10 @@ pub(super) struct SeekArgs {
     /// Move only this partition
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
-    /// Drop no record: resume at a partition's oldest unfinished record if that is below the position
+    /// Drop the unfinished records below the position, so that they never run
+    #[arg(long, conflicts_with = "replay")]
+    drop_unfinished: bool,
+    /// Never move forward, not even to `latest`
     #[arg(long)]
     replay: bool,
     /// Make the SQL inbox forget the replayed records, so that it applies them again
@@ -57,10 +61,12 @@ pub(super) struct SkipArgs {
 }
 
 pub(super) fn seek(server: &Server, args: &SeekArgs, out: Output) -> Result<(), CliError> {
-    let SeekArgs { to, ref log, partition, replay, forget, execute } = *args;
+    let SeekArgs { to, ref log, partition, drop_unfinished, replay, forget, execute } = *args;
+    let drops = drop_unfinished || to == SeekTo::Latest && !replay;
     let query = Query::default().with("to", to).optional("log", log.as_ref());
-    let query =
-        query.optional("partition", partition).flag("replay", replay).flag("forget", forget);
+    let query = query.optional("partition", partition).flag("forget", forget);
+    // A server of 0.1 drops unfinished records without `replay`.
+    let query = query.flag("replay", !drops).flag("drop_unfinished", drop_unfinished);
     let answer = server.post("seek", query.flag("execute", execute))?;
     let [a, b, c, d] = ["PARTITION", "FROM", "TO", "END"].map(|head| (head, Side::Right));
     let mut table = Table::new([("LOG", Side::Left), a, b, c, d, ("CHANGE", Side::Left)]);
@@ -82,22 +88,17 @@ pub(super) fn seek(server: &Server, args: &SeekArgs, out: Output) -> Result<(), 
     if let Some(number) = partition {
         again.push_str(&format!(" --partition {number}"));
     }
-    if forget {
-        again.push_str(" --forget");
-    }
+    let flags =
+        [(drop_unfinished, " --drop-unfinished"), (replay, " --replay"), (forget, " --forget")];
+    again.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
     let moved: Vec<_> = rows.iter().filter(|row| row["moved"] == true).collect();
-    let moves = moved.iter().filter_map(|row| Some((row["from"].as_u64(), row["to"].as_u64()?)));
-    let offers_replay = !replay && warn_of_drops(moves, to, execute);
-    let (plain, replaying) = (server.command(&again), server.command(&format!("{again} --replay")));
+    let moves = moved.iter().filter_map(|row| {
+        Some((row["from"].as_u64(), row["to"].as_u64()?, row["target"].as_u64()))
+    });
+    note_unfinished(moves, drops, execute);
     let result = match execute {
         true => format!("moved {} of {} partitions to {to}", moved.len(), rows.len()),
-        false if offers_replay => format!(
-            "dry run; to replay without dropping records, run: {replaying} --execute\nto drop them, run: {plain} --execute"
-        ),
-        false => format!(
-            "dry run; to move them, run: {} --execute",
-            if replay { replaying } else { plain }
-        ),
+        false => format!("dry run; to move them, run: {} --execute", server.command(&again)),
     };
     out.report(&answer, &format!("{}{result}\n", table.print(None)))?;
     finish(&answer, execute)
