@@ -284,7 +284,7 @@ fn a_handler_that_keeps_blocking_its_thread_is_reported_once() {
 }
 
 #[test]
-fn a_new_store_warns_of_the_progress_that_it_lacks_unless_that_was_copied() {
+fn a_new_store_is_refused_until_the_progress_is_copied_or_a_seek_starts_again() {
     let (world, log, parked) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
     world.block_on(fill(log.clone(), round_robin(5, 500)));
     let run = |builder: ConsumerBuilder| {
@@ -306,6 +306,16 @@ fn a_new_store_warns_of_the_progress_that_it_lacks_unless_that_was_copied() {
     assert_eq!(world.block_on(log.offsets("test").copy_to(store.clone())).unwrap(), 0);
     assert_eq!(run(log.subscribe("test").store(store)), (0, 0));
 
-    assert_eq!(run(log.subscribe("test").store(MemoryStore::new())).0, 404);
-    assert_logged(1, &["progress_left_behind", "offset 500", "copy_to"]);
+    let wiped = MemoryStore::new();
+    for start in [Start::Earliest, Start::Latest] {
+        let builder = log.subscribe("test").store(wiped.clone()).start(start).until_end();
+        let refused =
+            builder.runtime(world.clone()).run_local(async |turn| -> Result<(), Failure> {
+                panic!("offset {} ran again", turn.offset())
+            });
+        assert_eq!(world.block_on(refused).unwrap_err().kind(), ErrorKind::Mismatch);
+    }
+    let offsets = procession::SubscriptionOffsets::new("test", log.clone(), wiped.clone());
+    world.block_on(offsets.seek(procession::SeekTo::Earliest).execute()).unwrap();
+    assert_eq!(run(log.subscribe("test").store(wiped)).0, 404);
 }

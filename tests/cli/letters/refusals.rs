@@ -75,7 +75,10 @@ fn the_progress_that_a_subscription_has_left_for_another_store_refuses_nothing()
     folder.send("orders", &[("a", "first")]);
     assert_eq!(consume(&folder, ""), ["first"]);
     let (log, parked) = (folder.open("orders"), folder.open("parked"));
-    let builder = log.subscribe("s").store(MemoryLog::new(1).store()).until_end();
+    let store = MemoryLog::new(1).store();
+    let offsets = procession::SubscriptionOffsets::new("s", log.clone(), store.clone());
+    block_on(offsets.seek(procession::SeekTo::Earliest).execute()).unwrap();
+    let builder = log.subscribe("s").store(store).until_end();
     let builder = builder.on_exhausted(Policy::park(parked.clone()));
     block_on(builder.run_local(async |_: Turn| Err(Failure::permanent("bad")))).unwrap();
     block_on(parked.close()).unwrap();

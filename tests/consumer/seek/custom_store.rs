@@ -68,6 +68,18 @@ fn a_custom_store_with_the_same_progress_is_told_from_one_that_wraps_the_store_o
 }
 
 #[test]
+fn a_builder_with_another_store_does_not_repeat_what_the_store_of_the_log_has_finished() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (log, store) = (file(folders[0].path()), file(folders[1].path()).store());
+    block_on(fill(log.clone(), round_robin(3, 10)));
+    assert_eq!(run(log.subscribe("s")).unwrap(), 10);
+    let moved = || run(ConsumerBuilder::new("s", log.clone(), store.clone()));
+    assert_eq!(moved().unwrap_err().kind(), ErrorKind::Mismatch);
+    block_on(log.offsets("s").copy_to(store.clone())).unwrap();
+    assert_eq!(moved().unwrap(), 0);
+}
+
+#[test]
 fn progress_that_is_ahead_of_a_restored_log_stops_the_consumer_until_a_seek() {
     let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
     let consume = |log: &FileLog| run(log.subscribe("s").store(store.clone()));

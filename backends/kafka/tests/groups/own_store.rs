@@ -128,28 +128,21 @@ fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_new_store_continues_from_copied_progress_and_warns_without_it() {
+fn a_new_store_continues_from_copied_progress_and_is_refused_without_it() {
     AT_HOME.set(true);
     let site = Site::new(&crate::support::broker(), "moved", 1);
     let fill = |records| site.append(0, (0..records).map(|n: u32| Record::new("a", n.to_string())));
-    let (log, warned) = (site.log(), Arc::new(Mutex::new(Vec::new())));
-    let subscribe = || {
-        let warned = Arc::clone(&warned);
-        log.subscribe(&*site.subscription).until_end().on_warning(move |warning| {
-            if let Warning::ProgressLeftBehind { next, .. } = warning {
-                warned.lock().unwrap().push(next.get());
-            }
-        })
-    };
+    let log = site.log();
+    let subscribe = || log.subscribe(&*site.subscription).until_end();
     let run = |builder: ConsumerBuilder| {
-        block_on(builder.run(|_: Turn| async { Ok::<_, Error>(()) })).unwrap().records_done
+        let summary = block_on(builder.run(|_: Turn| async { Ok::<_, Error>(()) }));
+        summary.map(|summary| summary.records_done).map_err(|error| error.kind())
     };
     fill(500);
-    assert_eq!(run(subscribe()), 500);
+    assert_eq!(run(subscribe()), Ok(500));
     fill(7);
     let database = Database::default();
+    assert_eq!(run(subscribe().store(database.clone())), Err(ErrorKind::Mismatch));
     assert_eq!(block_on(log.offsets(&*site.subscription).copy_to(database.clone())).unwrap(), 1);
-    assert_eq!(run(subscribe().store(database)), 7);
-    assert_eq!(run(subscribe().store(Database::default())), 507);
-    assert_eq!(*warned.lock().unwrap(), [500]);
+    assert_eq!(run(subscribe().store(database)), Ok(7));
 }

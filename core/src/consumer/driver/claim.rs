@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::future::select;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
@@ -28,14 +28,12 @@ use crate::dead_letter::LoadedIndex;
 use crate::log::Position;
 use crate::resize::Growth;
 use crate::store::Key;
-use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
+use crate::types::{Claim, Epoch, Marks, Offset, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
 /// Claims that complete within this time of the first start together, and share the budget from the
 /// beginning. A slower claim does not delay the others further.
 pub(super) const BATCH_WITHIN: Duration = Duration::from_secs(1);
-/// A claim does not wait longer for a store that it reads only for a warning.
-const REPLACED_STORE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
     let (name, logs) = (&engine.config.subscription, &engine.options().guest_of);
@@ -91,7 +89,7 @@ pub(super) async fn claim(
                 let hint = "`OffsetStore::claim` returned no progress although it was given a start offset";
                 return Err(error(ErrorKind::Unsupported).with_hint(hint));
             }
-            report_progress_left_behind(&engine, partition, &key).await;
+            check_replaced_store(&engine, partition, &key, wanted).await?;
             earliest = offset_at(Position::Earliest).await?;
             let chosen = engine.locked(|state| state.assignment().start_of(partition));
             let from = chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?;
@@ -205,15 +203,36 @@ pub(super) async fn claim(
     }
 }
 
-/// The store has no progress for the partition. Warns if the one that it has replaced does.
-async fn report_progress_left_behind(engine: &Engine, partition: PartitionId, key: &Key) {
-    let Some(replaced) = &engine.options().replaced_store else { return };
-    let timeout = pin!(sleep(engine, REPLACED_STORE_WITHIN));
-    if let Either::Left((Ok(Some(progress)), _)) = select(replaced.read(key), timeout).await
-        && progress.end() > Offset::ZERO
-    {
-        engine.warn(&Warning::ProgressLeftBehind { partition, next: progress.next });
+/// The store has no progress for the partition. Fails if the log's own store has some. That is not adopted, because it
+/// is long out of date if the custom store was wiped.
+async fn check_replaced_store(
+    engine: &Engine,
+    partition: PartitionId,
+    key: &Key,
+    wanted: impl Fn() -> bool + Sync,
+) -> Result<(), Error> {
+    let own = || engine.log(partition).own_store().filter(|_| engine.store.is_durable());
+    let Some(replaced) = engine.options().replaced_store.clone().or_else(own) else {
+        return Ok(());
+    };
+    let waits = |error| Warning::ClaimWaits { partition, error };
+    let left = match retry(engine, wanted, waits, || replaced.read(key)).await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::NotFound) => None,
+        result => result?,
+    };
+    let starts_elsewhere =
+        |left: &Progress| left.end() > Offset::ZERO || engine.options().start != Start::Earliest;
+    let Some(left) = left.filter(starts_elsewhere) else { return Ok(()) };
+    // The store may wrap the replaced one, and another member may have claimed the partition meanwhile.
+    if engine.store.read(key).await.is_ok_and(|progress| progress.is_some()) {
+        return Ok(());
     }
+    let error = engine.config.error(ErrorKind::Mismatch).in_partition(partition);
+    Err(error.at_offset(left.next).with_hint(
+        "the custom store has no progress, but the log's own store is at this offset; stop all members, and choose \
+         once: to continue there, call `log.offsets(name).copy_to(store)`; to start again or elsewhere, as after the \
+         custom store was wiped, execute `SubscriptionOffsets::new(name, log, store).seek(position)`",
+    ))
 }
 
 /// A partition without a committed offset starts at `start`.

@@ -60,7 +60,6 @@ impl<'a> WarningFields<'a> {
             Warning::EndWaits { group, tenant } => {
                 Self { tenant: tenant.as_ref(), ..of_group("end_waits", group.as_ref()) }
             }
-            Warning::ProgressLeftBehind { next, .. } => at("progress_left_behind", next),
             Warning::ConsumerDropped { .. } => plain("consumer_dropped"),
             Warning::StreamNotPolled { .. } => plain("stream_not_polled"),
             Warning::HandlerBlocks { .. } => plain("handler_blocks"),

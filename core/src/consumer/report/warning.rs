@@ -309,18 +309,6 @@ pub enum Warning {
         /// The reason.
         why: &'static str,
     },
-    /// A custom [`store`](crate::ConsumerBuilder::store) has no progress for a partition, but the log's own store has.
-    /// The partition starts as in a new subscription.
-    ///
-    /// Remedy: Unless you want that, seek to the offset in the warning. Next time, call `SubscriptionOffsets::copy_to`
-    /// before the first run.
-    #[non_exhaustive]
-    ProgressLeftBehind {
-        /// The partition.
-        partition: PartitionId,
-        /// The committed offset in the log's own store.
-        next: Offset,
-    },
     /// The [overflow log](crate::ConsumerBuilder::progress_overflow) of an `exactly_once` consumer has a size limit,
     /// or keeps records for less than 30 days. If it deletes progress while the subscription is stopped, only a seek that
     /// repeats outputs lets it continue.
@@ -926,7 +914,6 @@ impl Warning {
             | Self::DrainSlow { partition, .. }
             | Self::DeliveryDropped { partition, .. }
             | Self::PartitionWaits { partition, .. }
-            | Self::ProgressLeftBehind { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::DeadLetterRetention { .. }

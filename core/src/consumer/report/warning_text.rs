@@ -409,12 +409,6 @@ impl fmt::Display for Warning {
             Self::SettingIgnored { setting, remedy } => {
                 write!(f, "`{setting}` does not apply to a custom `executor`; {remedy}")
             }
-            Self::ProgressLeftBehind { partition, next } => write!(
-                f,
-                "partition {partition} starts as in a new subscription: the custom store has no progress, although \
-                 the log's own store is at offset {next}; seek to that offset, or copy the progress with \
-                 `SubscriptionOffsets::copy_to` before the first run"
-            ),
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
                 if let Some(group) = group {
