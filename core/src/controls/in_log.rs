@@ -4,6 +4,7 @@
 //! and a record without one removes the entry. So the log may be compacted, and shared by subscriptions.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -40,6 +41,12 @@ impl ControlLog {
         Self { log, prefix, read: Mutex::default() }
     }
 
+    /// A second map of the subscription. No escaped name contains `%copy`, so no member reads it as controls.
+    pub(super) fn for_copies(log: Arc<dyn Log>, subscription: &str) -> Self {
+        let prefix = format!("{}%copy ", escape(subscription.as_bytes()));
+        Self { log, prefix, read: Mutex::default() }
+    }
+
     async fn offset_at(&self, position: Position) -> Result<Offset, Error> {
         self.log.end(PARTITION, position).await?.ok_or_else(|| {
             Error::new(ErrorKind::NotFound, format!("read log \"{}\"", self.log.info().name))
@@ -65,6 +72,12 @@ impl ControlLog {
         } else {
             entries.insert(name.to_owned(), String::from_utf8_lossy(stored.payload()).into_owned());
         }
+    }
+}
+
+impl fmt::Debug for ControlLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ControlLog").field(&self.log.info().name).finish()
     }
 }
 

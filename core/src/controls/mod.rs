@@ -1,9 +1,12 @@
 //! Pauses and limits that are stored for a whole subscription.
 
+mod commit_copies;
 mod encoding;
 pub(crate) mod handover;
 mod in_log;
 
+pub(crate) use commit_copies::Expiry;
+pub use commit_copies::{CommitCopies, ExpiringStore, LoadedCopies, RawCommit};
 pub(crate) use encoding::{decode, encode};
 pub(crate) use in_log::ControlLog;
 

@@ -34,7 +34,7 @@ const CLAIMS_MAX: usize = 32;
 /// replay has not reached, their dead letters come back, and their groups are parked again.
 ///
 /// # Other resets
-/// Dead letters are also retired when a subscription is removed, its offsets expire, or a tool such
+/// Dead letters are also retired when a subscription is removed, its offsets are lost, or a tool such
 /// as `kafka-consumer-groups` sets them. Such a reset also removes the check for a missing park
 /// log. To reset your own `OffsetStore`, call `forget` or commit `Progress::at(offset)`. Progress
 /// from a backup of a running consumer looks like a crash instead, so restore the dead-letter logs

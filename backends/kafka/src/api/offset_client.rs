@@ -219,7 +219,13 @@ impl OffsetClient {
         &self,
         list: TopicPartitionList,
     ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
-        let failed = |cause| error(self.operation, cause);
+        let found = self.fetch(list)?;
+        let refused = |(partition, code)| self.error(kind_of(code), partition);
+        decode_commits(committed(&found)).map(|metadata| metadata.map_err(refused)).collect()
+    }
+
+    /// Fills the list with its commits, once no transaction has one pending.
+    pub(super) fn fetch(&self, list: TopicPartitionList) -> Result<TopicPartitionList, Error> {
         let found = match self.consumer.committed_offsets(list.clone(), ACCESS_CHECK_AFTER) {
             Err(cause) if cause.rdkafka_error_code().is_some_and(is_no_response) => {
                 self.check_access(&list)?;
@@ -227,9 +233,7 @@ impl OffsetClient {
             }
             found => found,
         };
-        let found = found.map_err(failed)?;
-        let refused = |(partition, code)| self.error(kind_of(code), partition);
-        decode_commits(committed(&found)).map(|metadata| metadata.map_err(refused)).collect()
+        found.map_err(|cause| error(self.operation, cause))
     }
 
     /// If the group may not be described, librdkafka looks for its coordinator until the request times out. Only its
@@ -268,7 +272,16 @@ impl OffsetClient {
     ) -> Result<(), Error> {
         let mut list = TopicPartitionList::new();
         self.add(&mut list, (&self.log.info(), partition), metadata, offset);
-        self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
+        self.commit(&list, partition)
+    }
+
+    /// An error names `partition`.
+    pub(super) fn commit(
+        &self,
+        list: &TopicPartitionList,
+        partition: Partition,
+    ) -> Result<(), Error> {
+        self.consumer.commit(list).map_err(|cause| match cause.rdkafka_error_code() {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 self.error(ErrorKind::Locked, partition).with_hint(
                     "the subscription has active members, and the broker accepts only their \

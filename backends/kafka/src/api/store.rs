@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use procession_core::{
-    Commit, Committed, Epoch, Error, ErrorKind, Key, Log, LogInfo, Offset, OffsetStore, Partition,
-    Progress, SubscriptionOffsets,
+    Commit, Committed, Epoch, Error, ErrorKind, ExpiringStore, Key, Log, LogInfo, Offset,
+    OffsetStore, Partition, Progress, SubscriptionOffsets,
 };
 
+use super::expiry::{GroupCommits, OfflineCopies, progress_in};
 use super::log::KafkaLog;
 use super::offset_client::{
     OffsetClient, REQUEST_TIMEOUT, all_partitions, decode_commits, keys_of,
@@ -25,6 +26,9 @@ use crate::support::{lock, spawn_blocking};
 /// this store fail with [`Locked`](ErrorKind::Locked). Members do not need this store:
 /// [`KafkaLog::subscribe`] gives them their own.
 ///
+/// If the group's offsets have expired, it uses their copy in the topic `NAME-controls`. A commit and `forget` also
+/// change that copy.
+///
 /// # Ordering
 /// Claims and commits are serialized within one process. Brokers do not compare epochs, so
 /// concurrent claims from different processes may get the same epoch.
@@ -40,6 +44,7 @@ pub struct KafkaStore {
     log: KafkaLog,
     /// Keeps the client between requests, in a store that serves only one subscription.
     client: Option<Arc<Mutex<Option<OffsetClient>>>>,
+    copies: Arc<OfflineCopies>,
 }
 
 /// Serializes store operations, because a claim or commit reads and then writes.
@@ -50,7 +55,7 @@ impl KafkaLog {
     /// joining them.
     #[must_use]
     pub fn store(&self) -> KafkaStore {
-        KafkaStore { log: self.clone(), client: None }
+        KafkaStore { log: self.clone(), client: None, copies: Arc::default() }
     }
 
     /// Reads and changes the committed progress of the subscription `name` in this topic: seek or skip. The broker
@@ -60,7 +65,7 @@ impl KafkaLog {
     /// The handle keeps a connection to the group's coordinator once it has been used.
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
-        let store = KafkaStore { log: self.clone(), client: Some(Arc::default()) };
+        let store = KafkaStore { client: Some(Arc::default()), ..self.store() };
         SubscriptionOffsets::new(name, self.clone(), store)
             .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))
     }
@@ -127,18 +132,7 @@ impl KafkaStore {
         Ok(progress)
     }
 
-    fn partition(&self, key: &Key) -> Result<Partition, Error> {
-        if key.log == self.log.info().uuid {
-            return Ok(key.partition);
-        }
-        let hint = format!("this store holds only the progress of topic \"{}\"", self.log.topic());
-        Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint))
-    }
-}
-
-#[async_trait]
-impl OffsetStore for KafkaStore {
-    async fn claim(
+    async fn claim_committed(
         &self,
         key: &Key,
         floor: Epoch,
@@ -160,6 +154,48 @@ impl OffsetStore for KafkaStore {
             Ok(Some((epoch, progress)))
         })
         .await
+    }
+
+    /// Stores the copy of an expired commit again. Returns whether there was one.
+    async fn restore(&self, key: &Key) -> Result<bool, Error> {
+        let Some(copy) = self.copies.find(&self.log, key).await? else { return Ok(false) };
+        if !is_absent(&self.metadata(key).await?) {
+            return Ok(false);
+        }
+        let commits = [(key.clone(), copy)];
+        GroupCommits(self.log.clone()).import(&[self.log.info()], &commits).await.map(|()| true)
+    }
+
+    async fn metadata(&self, key: &Key) -> Result<CommitMetadata, Error> {
+        let partition = self.partition(key)?;
+        let read = move |client: &OffsetClient| Ok(client.read(partition)?.metadata);
+        self.request(&key.subscription, "read progress", read).await
+    }
+
+    fn partition(&self, key: &Key) -> Result<Partition, Error> {
+        if key.log == self.log.info().uuid {
+            return Ok(key.partition);
+        }
+        let hint = format!("this store holds only the progress of topic \"{}\"", self.log.topic());
+        Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint))
+    }
+}
+
+#[async_trait]
+impl OffsetStore for KafkaStore {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        if let Some(claimed) = self.claim_committed(key, floor, None).await? {
+            return Ok(Some(claimed));
+        }
+        if !self.restore(key).await? && start.is_none() {
+            return Ok(None);
+        }
+        self.claim_committed(key, floor, start).await
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
@@ -186,13 +222,26 @@ impl OffsetStore for KafkaStore {
             });
             answers.push(answer.await.unwrap_or_else(Committed::Unknown));
         }
+        let mut done: Vec<_> = (batch.iter().zip(&mut answers))
+            .filter(|(_, answer)| matches!(answer, Committed::Done))
+            .collect();
+        for done in done.chunk_by_mut(|a, b| a.0.key.subscription == b.0.key.subscription) {
+            let keys: Vec<_> = done.iter().map(|(commit, _)| commit.key.clone()).collect();
+            if let Err(error) = self.copies.rewrite(&self.log, &keys).await {
+                for (_, answer) in done {
+                    **answer = Committed::Unknown(error.clone());
+                }
+            }
+        }
         Ok(answers)
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        let partition = self.partition(key)?;
-        let read = move |client: &OffsetClient| Ok(client.read(partition)?.metadata.progress);
-        self.request(&key.subscription, "read progress", read).await
+        let metadata = self.metadata(key).await?;
+        if !is_absent(&metadata) {
+            return Ok(metadata.progress);
+        }
+        Ok(self.copies.find(&self.log, key).await?.as_ref().and_then(progress_in))
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
@@ -232,6 +281,7 @@ impl OffsetStore for KafkaStore {
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         let partition = self.partition(key)?;
+        self.restore(key).await?;
         self.request(&key.subscription, "forget progress", move |client| {
             let metadata = client.read(partition)?.metadata;
             let Some(progress) = &metadata.progress else { return Ok(()) };
@@ -239,8 +289,14 @@ impl OffsetStore for KafkaStore {
             let forgotten = CommitMetadata { epoch: Some(epoch), progress: None, ..metadata };
             client.write(partition, &forgotten, next)
         })
-        .await
+        .await?;
+        self.copies.rewrite(&self.log, std::slice::from_ref(key)).await
     }
+}
+
+/// Whether the partition has no commit, not even one that says that its progress was forgotten.
+const fn is_absent(metadata: &CommitMetadata) -> bool {
+    metadata.epoch.is_none() && metadata.progress.is_none()
 }
 
 impl fmt::Debug for KafkaStore {

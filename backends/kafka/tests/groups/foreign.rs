@@ -5,7 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use procession_core::{ConsumerBuilder, Failure, Handle, HealthProblem, Turn, Warning};
+use procession_core::{
+    ConsumerBuilder, Failure, Handle, HealthProblem, SeekTo, SubscriptionOffsets, Turn, Warning,
+};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
@@ -120,8 +122,13 @@ fn a_client_that_joins_later_is_reported_until_it_has_left() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_client_that_the_start_cannot_recognize_is_reported_also_with_another_store() {
     let service = Service::new();
+    // The other client's commits would otherwise stop a store without progress.
+    AT_HOME.set(true);
+    let (site, database) = (&service.site, Database::default());
+    let offsets = SubscriptionOffsets::new(&*site.subscription, site.log(), database.clone());
+    block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap();
     service.beside_other_client(&service.site.topic, || {
-        let member = service.start(service.builder(Some("billing-1")).store(Database::default()));
+        let member = service.start(service.builder(Some("billing-1")).store(database));
         member.wait_for_partitions(2);
         service.wait_for_checks(&member, 1);
         service.site.fill(KEYS, 1);

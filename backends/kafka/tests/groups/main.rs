@@ -10,6 +10,7 @@ mod children;
 mod costs;
 mod cut_off;
 mod exactly_once;
+mod expiry;
 mod failover;
 mod foreign;
 mod growing;

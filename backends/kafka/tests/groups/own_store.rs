@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use futures::executor::block_on;
 use procession_core::{
     Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Key, Offset, OffsetStore,
-    Progress, Record, Turn, Warning,
+    Progress, Record, Turn,
 };
 use procession_kafka::KafkaLog;
 

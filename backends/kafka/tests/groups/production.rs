@@ -204,7 +204,8 @@ fn the_first_claim_does_not_wait_for_the_producer_id_of_the_park_topic() {
     let builder = subscribe(&log, &name).unwrap();
     producer_ids.recv_timeout(PATIENCE).expect("no producer has started before the run");
     assert_eq!(run(builder).records_done, 1);
-    assert_eq!(producer_ids.try_iter().count(), 0, "the claims have used another producer");
+    // One more copies the offsets to the controls topic, which no claim waits for.
+    assert_eq!(producer_ids.try_iter().count(), 1, "the claims have used another producer");
 }
 
 #[test]

@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt};
 use self::rewind::Cause;
 use super::controls::refresh_for_claim;
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
+use super::expiry;
 use super::growth::KnownPartitions;
 use super::handovers::before_claim;
 use super::wait::{retry, run_jobs, sleep};
@@ -90,6 +91,10 @@ pub(super) async fn claim(
                 return Err(error(ErrorKind::Unsupported).with_hint(hint));
             }
             check_replaced_store(&engine, partition, &key, wanted).await?;
+            start = expiry::offset_for_claim(&engine, partition, &key, wanted).await?;
+            if start.is_some() {
+                continue;
+            }
             earliest = offset_at(Position::Earliest).await?;
             let chosen = engine.locked(|state| state.assignment().start_of(partition));
             let from = chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?;
@@ -108,7 +113,9 @@ pub(super) async fn claim(
         if start.take().is_some() {
             observe(config, claim, |events| events.moved(progress.next));
             known.claimed(&engine, partition);
-            report_start(&engine, partition, earliest, progress.next);
+            if let Some(earliest) = earliest {
+                report_start(&engine, partition, earliest, progress.next);
+            }
         }
         before_claim(&engine, partition, &progress.handovers(), wanted).await?;
         check_held_logs(config, &progress).map_err(|error| error.in_partition(partition))?;
@@ -182,6 +189,7 @@ pub(super) async fn claim(
         }
         let Some(used) = conflict else {
             known.refresh_outputs(&engine, partition).await?;
+            expiry::claimed(&engine, claim, &key, wanted).await?;
             let crashed = config.options.guards()
                 && Marks::from_bytes(&progress.marks).is_ok_and(|marks| marks.open);
             let end = if crashed { offset_at(Position::End).await? } else { None };
@@ -236,10 +244,10 @@ async fn check_replaced_store(
 }
 
 /// A partition without a committed offset starts at `start`.
-fn report_start(engine: &Engine, partition: PartitionId, earliest: Option<Offset>, start: Offset) {
-    match earliest.filter(|earliest| *earliest < start) {
-        Some(from) => engine.warn(&Warning::BacklogSkipped { partition, from, to: start }),
-        None => tracing::info!(
+fn report_start(engine: &Engine, partition: PartitionId, earliest: Offset, start: Offset) {
+    match earliest < start {
+        true => engine.warn(&Warning::BacklogSkipped { partition, from: earliest, to: start }),
+        false => tracing::info!(
             subscription = &*engine.config.subscription,
             log = engine.config.log_name(partition),
             "partition {}: no committed offset; starting at offset {start}, the earliest",

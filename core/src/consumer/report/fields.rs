@@ -123,6 +123,7 @@ impl<'a> WarningFields<'a> {
             Warning::LettersRefused { .. } => plain("letters_refused"),
             Warning::DeadLetterRetention { .. } => plain("dead_letter_retention"),
             Warning::SourceCompacted { .. } => plain("source_compacted"),
+            Warning::OffsetsRestored { .. } => plain("offsets_restored"),
             Warning::OverflowRetention { .. } => plain("overflow_retention"),
             Warning::DeadLetterIndexLarge { .. } => plain("dead_letter_index_large"),
             Warning::ForeignCommits { .. } => plain("foreign_commits"),

@@ -65,8 +65,8 @@ pub enum Warning {
         to: Offset,
     },
     /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
-    /// records. This is expected for a new subscription. For an existing one it means that its offsets
-    /// expired or were deleted.
+    /// records. This is expected for a new subscription. For an existing one it means that its progress
+    /// was deleted, and that it has no copy in its [controls](crate::ConsumerBuilder::controls).
     ///
     /// Remedy: If the subscription is not new, seek back to handle those records.
     BacklogSkipped {
@@ -692,6 +692,17 @@ pub enum Warning {
     },
 
     // Advice and notices
+    /// Kafka had no committed offsets for these partitions, because they had expired or were deleted. The subscription
+    /// resumes from the copy in its [controls](crate::ConsumerBuilder::controls).
+    ///
+    /// Remedy: None. If you deleted the offsets to replay the topic, seek to `earliest` instead.
+    #[non_exhaustive]
+    OffsetsRestored {
+        /// The name of the topic.
+        log: String,
+        /// The number of partitions.
+        partitions: usize,
+    },
     /// An async handler has repeatedly blocked its thread for 10 ms or more, so the turns on that thread run one at a
     /// time. Reported once.
     ///
@@ -920,6 +931,7 @@ impl Warning {
             | Self::DeadLetterIndexLarge { .. }
             | Self::SourceCompacted { .. }
             | Self::OverflowRetention { .. }
+            | Self::OffsetsRestored { .. }
             | Self::GroupDominates { .. }
             | Self::CommitFailed { .. }
             | Self::StartWaits { .. }

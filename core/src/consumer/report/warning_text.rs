@@ -95,6 +95,11 @@ impl fmt::Display for Warning {
                 "this member has no partitions: there are more members than partitions; it \
                  stays on standby",
             ),
+            Self::OffsetsRestored { log, partitions } => write!(
+                f,
+                "the committed offsets of {log:?} had expired or were deleted in {partitions} of its partitions; \
+                 resuming from their copy; to replay the topic instead, seek to `earliest`"
+            ),
             Self::BacklogSkipped { partition, from, to } => write!(
                 f,
                 "partition {partition}: no committed offset; starting at offset {to}, which skips \

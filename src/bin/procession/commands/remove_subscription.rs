@@ -10,7 +10,8 @@ use crate::location::{IfMissing, Location, LogArgs, migrate_if_unreadable};
 use crate::output::Output;
 
 const ON_KAFKA: &str = "cannot remove a subscription of a Kafka topic, where it does not hold back retention; \
-                        delete its consumer group with `kafka-consumer-groups.sh --delete`";
+                        delete its consumer group with `kafka-consumer-groups.sh --delete`, and its \
+                        controls topic, which has a copy of the offsets";
 
 /// Delete the progress of a subscription, so that it no longer holds back retention
 ///

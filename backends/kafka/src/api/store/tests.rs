@@ -16,7 +16,7 @@ fn a_claim_that_is_dropped_while_it_waits_does_not_run_later() {
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     let key = Key { subscription: "s".into(), log: log.info().uuid, partition: Partition::new(0) };
     let client = Arc::default();
-    let store = KafkaStore { log, client: Some(Arc::clone(&client)) };
+    let store = KafkaStore { client: Some(Arc::clone(&client)), ..log.store() };
     let claim = || store.claim(&key, Epoch::FIRST, Some(Offset::ZERO));
 
     let other_request = lock(&STORE_LOCK);

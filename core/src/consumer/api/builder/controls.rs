@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ConsumerBuilder;
 use crate::Error;
-use crate::controls::{ControlLog, ControlStore};
+use crate::controls::{CommitCopies, ControlLog, ControlStore, ExpiringStore, Expiry};
 use crate::log::Log;
 
 /// # Stored controls
@@ -12,6 +12,8 @@ impl ConsumerBuilder {
     /// Keeps the [stored controls](crate::Handle::store_control) in the first partition of `log`. File logs and
     /// PostgreSQL do not need this. On Kafka, use a topic with `cleanup.policy=compact`. Any number of subscriptions may
     /// share it, and all members of one must name the same log.
+    ///
+    /// On Kafka, it also gets copies of the commits, from which the subscription resumes if its offsets have expired.
     ///
     /// While the log cannot be read, a starting member waits, and a running one keeps the controls that it has. Both
     /// report [`Warning::ControlsUnread`](crate::Warning::ControlsUnread).
@@ -26,6 +28,13 @@ impl ConsumerBuilder {
     #[doc(hidden)]
     pub fn with_control_store(mut self, store: Arc<dyn ControlStore>) -> Self {
         self.options.controls = Some(store);
+        self
+    }
+
+    /// For a backend whose own store lets commits expire. Not a public API.
+    #[doc(hidden)]
+    pub fn with_expiring_store(mut self, store: Arc<dyn ExpiringStore>) -> Self {
+        self.options.expiring_store = Some(store);
         self
     }
 
@@ -44,6 +53,9 @@ impl ConsumerBuilder {
             "the log for controls has a time or size limit, which would end pauses; use a topic with \
              cleanup.policy=compact"
         } else {
+            let copies = CommitCopies::new(Arc::clone(&log), &self.subscription.name);
+            self.options.expiry =
+                self.options.expiring_store.take().map(|store| Expiry::new(store, copies));
             self.options.controls = Some(Arc::new(ControlLog::new(log, &self.subscription.name)));
             return Ok(());
         };
