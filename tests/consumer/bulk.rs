@@ -343,7 +343,9 @@ async fn turns_that_other_threads_cancel_never_overlap() {
         (MemoryLog::new(2), Ledger::default(), Arc::new(AtomicUsize::new(0)));
     fill(log.clone(), round_robin(100, 5000)).await;
     let runtime = procession_tokio::Tokio::from(tokio::runtime::Handle::current());
-    let consumer = log.subscribe("test").runtime(runtime).workers(4).until_end().build().unwrap();
+    // Without a timeout, the other turns of a cancelled call would wait for five minutes.
+    let builder = log.subscribe("test").turn_timeout(Duration::MAX).runtime(runtime);
+    let consumer = builder.workers(4).until_end().build().unwrap();
     let shared = (consumer.handle(), ledger.clone(), Arc::clone(&broken));
     let run = Bulk::new(10).run(consumer, move |turns: Vec<Turn>| {
         let (handle, ledger, broken) = shared.clone();
@@ -418,7 +420,8 @@ impl Site {
 
     /// The settings of `subscribe_for_production`.
     fn production(&self) -> ConsumerBuilder {
-        self.builder().for_production(self.parked.clone())
+        let builder = self.log.subscribe("test").seed(1).runtime(self.world.clone()).workers(1);
+        builder.for_production(self.parked.clone())
     }
 
     /// The second failure that counts stops the consumer.

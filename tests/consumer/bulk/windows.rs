@@ -8,7 +8,6 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-/// The `turn_timeout` of the production settings.
 const TIMEOUT: Duration = Duration::from_secs(25);
 /// What a call waits for further turns.
 const GATHER: Duration = Duration::from_millis(20);
@@ -82,7 +81,8 @@ fn a_hung_key_in_the_first_call_delays_other_keys_by_at_most_two_timeouts() {
         let sink = move |call: &Call| {
             Ok(if call.has(hung) && world.elapsed() < 2 * MINUTE { HOUR } else { CALL })
         };
-        site.during(Bulk::window(10_000, 3 * SECOND), site.production(), sink, async |_| {
+        let builder = site.production().turn_timeout(TIMEOUT);
+        site.during(Bulk::window(10_000, 3 * SECOND), builder, sink, async |_| {
             site.world.sleep(2 * SECOND).await;
             fill(site.log.clone(), round_robin(22, 22 * 450).skip(usize::from(is_alone))).await;
             site.world.sleep(TIMEOUT + 5 * SECOND).await;
@@ -111,7 +111,8 @@ fn a_sink_that_is_too_slow_for_a_window_gets_small_calls_after_a_timeout() {
             *until = call.at.max(*until) + ms(40) * call.records as u32;
             Ok(*until - call.at)
         };
-        let summary = site.to_end(Bulk::window(1000, 3 * SECOND), site.production(), sink);
+        let builder = site.production().turn_timeout(TIMEOUT);
+        let summary = site.to_end(Bulk::window(1000, 3 * SECOND), builder, sink);
         println!("{keys} keys: {} calls in {:?}", site.calls().len(), site.world.elapsed());
         let next = site.calls().into_iter().find(|it| it.at > TIMEOUT).unwrap();
         assert!(next.records <= 50, "{:?}", site.records());
