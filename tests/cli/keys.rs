@@ -152,17 +152,19 @@ fn a_key_that_does_not_fit_the_setting_is_shown_with_it() {
 }
 
 #[test]
-fn an_ordering_key_in_two_partitions_is_reported_once() {
+fn an_ordering_key_in_two_partitions_stops_the_consumer_before_it_is_reordered() {
     let rows = Vec::from_iter((0..40).map(|n| format!("{n},{}\n", n % 5))).concat();
-    for (key, warnings) in [("order", 1), ("customer", 0)] {
+    for key in ["order", "customer"] {
         let folder = Folder::new();
         folder.pipe(format!("order,customer\n{rows}"), &format!("send log --key {key}")).ok();
         folder.write("c.toml", "ordering_payload = '/customer'");
-        let ended = folder.run(&format!("{CONSUME} --config c.toml --exec true"));
-        assert_eq!(
-            ended.err.matches("also has records in partition").count(),
-            warnings,
-            "{ended:?}"
-        );
+        let consume = format!("{CONSUME} --config c.toml --exec cat");
+        if key == "order" {
+            let ended = folder.run(&consume);
+            assert_eq!(ended.out, "");
+            ended.fails(&["`allow_split_groups`"]);
+            folder.write("c.toml", "ordering_payload = '/customer'\nallow_split_groups = true");
+        }
+        assert_eq!(folder.ok(&consume).matches("customer").count(), 40);
     }
 }

@@ -116,7 +116,8 @@ fn quick_turns_keep_the_read_ahead_short_on_a_log_that_cannot_be_read_again() {
     let log = Hooked::new(log)
         .on_info(|log| Arc::new(LogInfo { rereadable: false, ..LogInfo::clone(&log.info()) }));
     let builder = ConsumerBuilder::new("test", log, MemoryStore::new()).runtime(world.clone());
-    let builder = builder.ordering_key("counted", move |it| {
+    // The check for split keys would read ahead too.
+    let builder = builder.allow_split_groups().ordering_key("counted", move |it| {
         counted.fetch_add(1, Ordering::SeqCst);
         it.key().cloned()
     });

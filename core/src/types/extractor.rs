@@ -58,7 +58,11 @@ impl KeyExtractor {
         Record::from_parts(key, record.payload().cloned(), headers, record.timestamp())
     }
 
-    fn key_of(&self, record: &Record, accepts_absent: bool) -> Result<Option<GroupKey>, String> {
+    pub(crate) fn key_of(
+        &self,
+        record: &Record,
+        accepts_absent: bool,
+    ) -> Result<Option<GroupKey>, String> {
         match catch_unwind(AssertUnwindSafe(|| (self.extract)(record))) {
             Ok(None) if !accepts_absent => Err("found no key in the record".to_owned()),
             Ok(Some(key)) if key == UNKEYED_GROUP => {

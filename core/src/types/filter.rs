@@ -18,15 +18,20 @@ pub(crate) struct Filter(pub(crate) Arc<dyn Fn(&Record) -> bool + Send + Sync>);
 impl Filter {
     /// Marks the record if it is rejected. The handler gets one for which the filter panics.
     pub(crate) fn apply(&self, record: &mut Record) {
-        let is_kept = catch_unwind(AssertUnwindSafe(|| (self.0)(record))).unwrap_or_else(|panic| {
-            let panic = panic_message(&*panic);
-            tracing::error!("the filter panicked, so the handler gets the record: {panic}");
-            true
-        });
+        let is_kept = self.keeps(record);
         // A producer may have set the header too.
         if !is_kept || record.headers().get(FILTERED_HEADER).is_some() {
             *record = record.clone().with_header(FILTERED_HEADER, if is_kept { "0" } else { "1" });
         }
+    }
+
+    #[inline]
+    pub(crate) fn keeps(&self, record: &Record) -> bool {
+        catch_unwind(AssertUnwindSafe(|| (self.0)(record))).unwrap_or_else(|panic| {
+            let panic = panic_message(&*panic);
+            tracing::error!("the filter panicked, so the handler gets the record: {panic}");
+            true
+        })
     }
 
     pub(crate) fn has_rejected(stored: &Stored) -> bool {

@@ -1,8 +1,9 @@
-//! A resize that spreads the records of one extracted key over several partitions.
+//! An ordering key whose records are in several partitions, from the start or after a resize.
 
 use std::cell::RefCell;
 use std::ops::Range;
 
+use futures::future::{Either, select};
 use procession::backend::Growth;
 
 use super::*;
@@ -54,14 +55,7 @@ fn a_split_group_stops_the_consumer_before_its_order_is_broken() {
 #[test]
 fn a_split_group_is_noticed_by_members_that_own_one_partition_each() {
     let site = Site::new(1);
-    let member = || async {
-        let run = by_account(&site).run_local(|turn| site.slowly(turn));
-        let limit = site.world.sleep(ms(60_000));
-        match futures::future::select(Box::pin(run), Box::pin(limit)).await {
-            futures::future::Either::Left((result, _)) => result,
-            futures::future::Either::Right(_) => Ok(Summary::default()),
-        }
-    };
+    let member = || at_most_a_minute(&site, by_account(&site).run_local(|turn| site.slowly(turn)));
     let script = async {
         site.log.resize(4).await.unwrap();
         site.world.sleep(ms(1_000)).await;
@@ -182,9 +176,9 @@ fn a_group_that_is_split_between_members_long_after_the_resize_is_noticed() {
             *ran.borrow_mut() += 1;
             Ok::<_, Failure>(())
         });
-        match futures::future::select(Box::pin(run), Box::pin(site.world.sleep(ms(5_000)))).await {
-            futures::future::Either::Left((result, _)) => result,
-            futures::future::Either::Right(_) => Ok(Summary::default()),
+        match select(Box::pin(run), Box::pin(site.world.sleep(ms(5_000)))).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Ok(Summary::default()),
         }
     };
     let script = async {
@@ -202,33 +196,107 @@ fn a_group_that_is_split_between_members_long_after_the_resize_is_noticed() {
 }
 
 #[test]
-fn a_check_that_leaves_out_parked_groups_says_so() {
-    for others in [255, 300] {
-        let (site, parked) = (Site::new(1), MemoryLog::new(1));
+fn a_split_group_does_not_pass_its_record_that_was_parked_before_many_others() {
+    for resizes in [true, false] {
+        let (site, parked) = (Site::new(if resizes { 1 } else { 2 }), MemoryLog::new(1));
         let member = || by_account(&site).on_exhausted(Policy::park(parked.clone())).until_end();
         site.world.block_on(async {
             site.log.resize(2).await.unwrap();
             send(&site.log, 0..1, |_| 0).await;
-            for account in 0..others {
-                let record = Record::new("g0", "0").with_header("account", account.to_string());
-                site.log.producer().send(record).await.unwrap();
-            }
+            site.log.append(other_accounts(300)).await;
             let fail = async |_| Err::<(), _>(Failure::permanent("closed"));
-            assert_eq!(member().run_local(fail).await.unwrap().records_parked, others + 1);
+            assert_eq!(member().run_local(fail).await.unwrap().records_parked, 301);
             send(&site.log, 1..2, |_| 1).await;
         });
         let result = site.world.block_on(member().run_local(|turn| site.slowly(turn)));
-        let warnings = site.warnings.lock().unwrap();
-        let unchecked = warnings.iter().filter_map(|warning| match warning {
-            Warning::SplitCheckIncomplete { unchecked, .. } => Some(*unchecked),
-            _ => None,
-        });
-        let unchecked: Vec<_> = unchecked.collect();
-        if others == 255 {
-            assert_stopped_in_order(&site, result);
-            assert_eq!(unchecked, [0; 0]);
-        } else {
-            assert_eq!(unchecked, [45]);
+        assert_eq!(site.done("a"), [0; 0]);
+        assert_stopped_in_order(&site, result);
+    }
+}
+
+#[test]
+fn a_parked_group_is_remembered_after_more_keys_than_the_check_keeps() {
+    const OTHERS: u32 = 70_000;
+    let (site, parked) = (Site::new(2), MemoryLog::new(1));
+    let member = by_account(&site).on_exhausted(Policy::park(parked));
+    let run = member.run_local(async |turn: Turn| {
+        if *turn.group().unwrap() == "a" && turn.payload() == b"0" {
+            return Err(Failure::permanent("closed"));
         }
+        site.effects.add(&turn);
+        Ok(())
+    });
+    let script = async {
+        send(&site.log, 0..1, |_| 0).await;
+        site.world.sleep(ms(5_000)).await;
+        site.log.append(other_accounts(OTHERS)).await;
+        site.world.sleep(ms(5_000)).await;
+        send(&site.log, 1..2, |_| 1).await;
+    };
+    let (result, ()) = site.world.block_on(join(at_most_a_minute(&site, run), script));
+    assert_eq!((site.done("a"), site.effects.len()), (vec![], OTHERS as usize));
+    assert_stopped_in_order(&site, result);
+}
+
+#[test]
+fn event_ids_as_record_keys_stop_the_consumer_before_an_account_is_reordered() {
+    for members in [1, 4] {
+        let site = Site::new(4);
+        let member =
+            || at_most_a_minute(&site, by_account(&site).run_local(|turn| site.slowly(turn)));
+        let script = async {
+            site.world.sleep(ms(1_000)).await;
+            send(&site.log, 0..40, |n| 99 - n).await;
+        };
+        let (results, ()) =
+            site.world.block_on(join(join_all((0..members).map(|_| member())), script));
+        site.effects.assert_ordered_and_complete(site.effects.len());
+        results.into_iter().for_each(|result| assert_stopped_in_order(&site, result));
+    }
+}
+
+#[test]
+fn a_group_may_change_its_partition_once_its_records_have_finished_until_a_seek_repeats_them() {
+    let site = Site::new(4);
+    let consumer = by_account(&site).build().unwrap();
+    let handle = consumer.handle();
+    let script = async {
+        for step in 0..3 {
+            send(&site.log, 5 * step..5 * step + 5, |n| 3 - n / 5).await;
+            site.world.sleep(ms(5_000)).await;
+        }
+        assert_eq!(site.effects.assert_ordered_and_complete(15), 0);
+        drop(handle.seek(SeekTo::Earliest).execute().await);
+    };
+    let run = at_most_a_minute(&site, consumer.run_local(|turn| site.slowly(turn)));
+    let (result, ()) = site.world.block_on(join(run, script));
+    assert_stopped_in_order(&site, result);
+}
+
+#[test]
+fn records_that_the_filter_rejects_split_no_group() {
+    let site = Site::new(2);
+    site.world.block_on(async {
+        send(&site.log, 0..5, |_| 0).await;
+        send(&site.log, 5..10, |_| 1).await;
+    });
+    site.run_to_end(by_account(&site).filter(|record| *record.key().unwrap() == "g0"), false);
+    assert_eq!(site.done("a"), [0, 1, 2, 3, 4]);
+}
+
+/// One record of each of this many accounts, in partition 0.
+fn other_accounts(count: u32) -> Batch {
+    let record = |n: u32| Record::new("g0", "0").with_header("account", n.to_string());
+    Batch::many((0..count).map(|n| (Partition::new(0), record(n))))
+}
+
+#[allow(clippy::future_not_send, reason = "the tests run on one thread")]
+async fn at_most_a_minute(
+    site: &Site,
+    run: impl Future<Output = Result<Summary, Error>>,
+) -> Result<Summary, Error> {
+    match select(Box::pin(run), Box::pin(site.world.sleep(ms(60_000)))).await {
+        Either::Left((result, _)) => result,
+        Either::Right(_) => Ok(Summary::default()),
     }
 }

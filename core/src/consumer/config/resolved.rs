@@ -10,8 +10,8 @@ use crate::failure::Class;
 use crate::log::Log;
 use crate::store::Key;
 use crate::types::{
-    AbsentKey, Budget, Filter, KeyExtractor, LETTER_HEADER, LogId, LogUuid, PartitionId, Record,
-    Stored,
+    AbsentKey, Budget, Filter, GroupKey, KeyExtractor, LETTER_HEADER, LogId, LogUuid, PartitionId,
+    Record, Stored,
 };
 use crate::{Error, ErrorKind};
 
@@ -154,6 +154,14 @@ impl Config {
             ),
             None => record.clone(),
         }
+    }
+
+    /// The ordering key under which a record of the log would run. `None` if it has none, or the filter rejects it.
+    pub(crate) fn ordering_key_of(&self, stored: &Stored) -> Option<GroupKey> {
+        if self.options.filter.as_ref().is_some_and(|filter| !filter.keeps(&stored.record)) {
+            return None;
+        }
+        self.options.extractor.as_ref()?.key_of(&stored.record, true).ok()?
     }
 
     /// Whether the filter has rejected a record that was [rekeyed](Self::rekey).

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
-use futures::lock::Mutex;
 use futures::{FutureExt, TryFutureExt};
 
 use self::splits::{SplitCheck, SplitChecks};
@@ -73,13 +72,13 @@ async fn job_loop(engine: &Engine) {
     .await;
 }
 
-async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: Arc<Mutex<SplitCheck>>) {
+async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: Arc<SplitCheck>) {
     let wanted = || !engine.is_cancelled(claim);
     let warning = |error| Warning::BarrierUnavailable { partition: claim.partition, error };
     let check = || async {
         look_up(engine, claim, &chunk).await?;
         if engine.options().checks_splits() {
-            splits.lock().await.check(engine, &chunk).await?;
+            splits.check(engine, claim, &chunk).await?;
         }
         Ok(())
     };

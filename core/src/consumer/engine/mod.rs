@@ -33,9 +33,7 @@ use self::log_limiter::LogLimiter;
 use self::sources::Sources;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{
-    Delay, Effects, Executor, KeySampler, Rates, RecordKeySplits, SplitSampler, State,
-};
+use super::state::{Delay, Effects, Executor, KeySampler, Rates, RecordKeySplits, State};
 use crate::dead_letter::Loader;
 use crate::executor::Load;
 use crate::log::Log;
@@ -88,7 +86,6 @@ pub(crate) struct Engine {
     retry_log_limiter: Mutex<LogLimiter>,
     closed_log_limiter: Mutex<LogLimiter>,
     key_sampler: Mutex<KeySampler>,
-    split_sampler: Mutex<SplitSampler>,
     pub(crate) record_key_splits: Mutex<RecordKeySplits>,
     /// Notified when `record_key_splits` has found one.
     pub(crate) split_found: Signal,
@@ -157,7 +154,6 @@ impl Engine {
             retry_log_limiter: Mutex::default(),
             closed_log_limiter: Mutex::default(),
             key_sampler: Mutex::default(),
-            split_sampler: Mutex::default(),
             record_key_splits: Mutex::default(),
             split_found: Signal::default(),
             rates: Mutex::new(Rates::new()),

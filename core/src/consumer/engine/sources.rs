@@ -98,6 +98,10 @@ impl Engine {
         present.map(|(id, slot)| (id, Arc::clone(&slot.log))).collect()
     }
 
+    pub(crate) fn log_count(&self) -> usize {
+        lock(&self.sources).slots.len()
+    }
+
     /// Counts the partitions by which shared rates are divided, if that is due.
     #[inline]
     pub(super) fn recount_partitions(&self, now: Instant) {

@@ -130,7 +130,6 @@ impl<'a> WarningFields<'a> {
             Warning::ParkRetentionNear { group, .. } => {
                 of_group("park_retention_near", group.as_ref())
             }
-            Warning::SplitCheckIncomplete { .. } => plain("split_check_incomplete"),
             Warning::DeadLettersLost { .. } => plain("dead_letters_lost"),
         }
     }

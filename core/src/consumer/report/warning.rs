@@ -367,10 +367,10 @@ pub enum Warning {
         /// overtake its unfinished older ones.
         ordered: bool,
     },
-    /// A key has records in two of this member's partitions, so they can run in any order. It is an
-    /// [ordering key](crate::ConsumerBuilder::ordering_key), or a record key in a sample of a Kafka topic. Reported once.
+    /// In a sample of a Kafka topic, a record key has records in two of this member's partitions, so they can run in any
+    /// order. Reported once.
     ///
-    /// Remedy: Make all producers use the same partitioner, and one record key for each ordering key.
+    /// Remedy: Make all producers use the same partitioner.
     #[non_exhaustive]
     GroupSplit {
         /// The partition that was just read.
@@ -379,18 +379,6 @@ pub enum Warning {
         other: Partition,
         /// The key.
         group: GroupKey,
-    },
-    /// A partition has more parked keys than the check for split [ordering keys](crate::ConsumerBuilder::ordering_key)
-    /// reads. If a resize has split one of the others, its newer records run although it is parked. Reported once for each
-    /// partition and resize.
-    ///
-    /// Remedy: Redrive or discard the parked keys, and make the producers use one record key for each ordering key.
-    #[non_exhaustive]
-    SplitCheckIncomplete {
-        /// The partition with the parked keys, which may belong to another member.
-        partition: PartitionId,
-        /// How many of them were not checked. They are the oldest.
-        unchecked: u64,
     },
 
     // Keys wait
@@ -893,7 +881,6 @@ impl Warning {
             | Self::GroupParked { partition, .. }
             | Self::GroupHot { partition, .. }
             | Self::GroupSplit { partition, .. }
-            | Self::SplitCheckIncomplete { partition, .. }
             | Self::GroupIsolated { partition, .. }
             | Self::GroupRejoined { partition, .. }
             | Self::TenantIsolated { partition, .. }

@@ -31,8 +31,7 @@ impl fmt::Display for Warning {
             Self::GroupSplit { partition, other, group } => write!(
                 f,
                 "partition {partition}: the key \"{}\" also has records in partition {other}, and there is no order \
-                 across partitions; make all producers use the same partitioner, and one record key for each \
-                 ordering key",
+                 across partitions; make all producers use the same partitioner",
                  wording::key(group)
             ),
             Self::LogRemoved { log } => write!(
@@ -281,12 +280,6 @@ impl fmt::Display for Warning {
                  within {} minutes; redrive or discard the oldest keys in `procession parked list`, or raise the retention",
                 GroupName(group),
                 expires_in.as_secs().div_ceil(60).max(1)
-            ),
-            Self::SplitCheckIncomplete { partition, unchecked } => write!(
-                f,
-                "partition {partition}: the check for ordering keys that a resize has split is incomplete, because it \
-                 leaves out the {unchecked} oldest parked keys; their newer records in other partitions would run; \
-                 redrive or discard parked keys, and use one record key for each ordering key"
             ),
             Self::DeadLettersLost { partition, log } => write!(
                 f,

@@ -37,7 +37,6 @@ mod rounds;
 mod running;
 mod seeks;
 mod short_turns;
-mod split_sampler;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
@@ -46,7 +45,7 @@ mod waits;
 mod windows;
 
 pub(crate) use admission::{Blame, PauseTarget};
-pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};
+pub(crate) use barriers::{Applies, EarlierLetters, Parked, Sighting, Splits, View};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{
     ControlWrite, DivertWrite, OldestHeld, RedriveJob, ScanStep, SummaryJob, Unread, WriteResult,
@@ -63,7 +62,6 @@ pub(crate) use rates::Rates;
 pub(crate) use record_key_splits::RecordKeySplits;
 pub(crate) use running::SLOW_AFTER;
 pub(crate) use seeks::{Change, Reply, SeekJob, Target};
-pub(crate) use split_sampler::SplitSampler;
 #[cfg(feature = "metrics")]
 pub(crate) use timings::{Measured, Timings};
 pub(crate) use windows::WINDOW_CHECK_EVERY;

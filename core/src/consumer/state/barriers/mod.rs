@@ -11,7 +11,7 @@ mod table;
 mod view;
 
 pub(crate) use earlier::EarlierLetters;
-pub(crate) use splits::Splits;
+pub(crate) use splits::{Parked, Sighting, Splits};
 pub(crate) use table::{Applies, Wait};
 pub(crate) use view::{Obstacle, View};
 

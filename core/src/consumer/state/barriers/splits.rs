@@ -1,77 +1,218 @@
-//! Finds a group of a key extractor that a resize has spread over several partitions.
+//! Finds an ordering key that has records in two partitions.
 //!
-//! A log routes by record key. Records with one ordering key and different record keys may therefore have shared a
-//! partition only by chance, and nothing orders them once they do not.
+//! A log routes by record key. Records with one ordering key and different record keys may therefore be in different
+//! partitions, and nothing orders them there. Records with one record key have the order that they would have without
+//! an ordering key, so they are no split.
 
 use std::collections::HashMap;
 
-use crate::types::{GroupCursor, GroupKey, Partition, RoutingEpoch, Stored, Timestamp};
+use crate::resize::Growth;
+use crate::sorted_map::SortedMap;
+use crate::types::{GroupCursor, GroupKey, Offset, Partition, RoutingEpoch, Stored, Timestamp};
 
-/// At least this many recent groups are remembered, and at most twice as many.
+/// At least this many recent groups of a log are remembered, and about twice as many at most.
 const GROUPS_KEPT: usize = 1 << 15;
+/// In a subscription with many logs, each gets an equal share of this many instead, but not less than the minimum.
+const GROUPS_KEPT_IN_ALL: usize = 1 << 18;
+const GROUPS_KEPT_MIN: usize = 1 << 10;
 
 type Groups = HashMap<(u64, RoutingEpoch), Vec<Place>>;
 
 /// Where the groups of one log were seen. Records may be shown in any order, and repeatedly.
 pub(crate) struct Splits {
-    /// The first partition count of a log that grows without routing epochs.
-    original: Option<u32>,
+    growth: Growth,
+    /// The highest partition count so far.
+    partitions: usize,
+    /// The end of each partition when that count was first seen. Empty if the log has not grown.
+    ends_at_growth: Vec<Offset>,
     recent: Groups,
     older: Groups,
+    /// Sorted. These groups are remembered however old their records are.
+    parked: SortedMap<RoutingEpoch, Vec<Parked>>,
+}
+
+/// A record that has an ordering key.
+pub(crate) struct Sighting {
+    pub(crate) group: GroupKey,
+    pub(crate) routing: RoutingEpoch,
+    place: Place,
+}
+
+/// A group that is parked or cascading.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Parked {
+    hash: u64,
+    pub(crate) partition: Partition,
+    /// The source offset at which it begins.
+    pub(crate) offset: Offset,
 }
 
 /// The records of a group in one partition.
 #[derive(Clone, Copy)]
-struct Place {
-    partition: Partition,
-    first: Timestamp,
-    last: Timestamp,
+pub(crate) struct Place {
+    pub(crate) partition: Partition,
+    first_offset: Offset,
+    pub(crate) last_offset: Offset,
+    first_time: Timestamp,
+    last_time: Timestamp,
     /// The hash of their record key, if they all have the same.
     record_key: Option<u64>,
 }
 
 impl Splits {
-    pub(crate) fn new(original: Option<u32>) -> Self {
-        Self { original, recent: Groups::new(), older: Groups::new() }
+    pub(crate) fn new(growth: Growth, partitions: u32) -> Self {
+        Self {
+            growth,
+            partitions: partitions as usize,
+            ends_at_growth: Vec::new(),
+            recent: Groups::new(),
+            older: Groups::new(),
+            parked: SortedMap::new(),
+        }
     }
 
-    /// Notes a record of `group`, with its own key. Returns another partition that the group is in at the same time.
-    pub(crate) fn see(
-        &mut self,
-        partition: Partition,
-        stored: &Stored,
-        group: &GroupKey,
-    ) -> Option<Partition> {
-        if self.recent.len() >= GROUPS_KEPT {
-            self.older = std::mem::take(&mut self.recent);
+    /// Takes the present partition count from the ends of the partitions.
+    pub(crate) fn set_ends(&mut self, ends: &[Offset]) {
+        if ends.len() > self.partitions {
+            self.partitions = ends.len();
+            self.ends_at_growth = ends.to_vec();
         }
-        let hash = |key: &GroupKey| GroupCursor::hash(Some(key.as_ref()));
-        let (id, time) = ((hash(group), stored.routing), stored.log_time);
+    }
+
+    /// Forgets the oldest groups if the table is full. Those may have been parked meanwhile, so the parked groups must
+    /// then be set again.
+    pub(crate) fn make_room(&mut self, logs: usize) {
+        let kept = (GROUPS_KEPT_IN_ALL / logs.max(1)).clamp(GROUPS_KEPT_MIN, GROUPS_KEPT);
+        if self.recent.len() >= kept {
+            self.older = std::mem::take(&mut self.recent);
+            self.parked.clear();
+        }
+    }
+
+    pub(crate) fn knows_parked(&self, routing: RoutingEpoch) -> bool {
+        self.parked.contains_key(&routing)
+    }
+
+    /// Sets the parked groups of all partitions that begin in this epoch.
+    pub(crate) fn set_parked(&mut self, routing: RoutingEpoch, mut parked: Vec<Parked>) {
+        parked.sort_unstable();
+        parked.shrink_to_fit();
+        self.parked.insert(routing, parked);
+    }
+
+    /// The other partitions in which a group is parked, unless the group has been seen. Show their records too.
+    pub(crate) fn parked_elsewhere(&self, sighting: &Sighting) -> Vec<Parked> {
+        let id @ (hash, routing) = sighting.id();
+        let all = self.parked.get(&routing).map_or(&[][..], Vec::as_slice);
+        let from = &all[all.partition_point(|parked| parked.hash < hash)..];
+        let of_group = from.iter().take_while(|parked| parked.hash == hash);
+        let is_new = || !self.recent.contains_key(&id) && !self.older.contains_key(&id);
+        let elsewhere =
+            of_group.filter(|parked| parked.partition != sighting.place.partition && is_new());
+        elsewhere.copied().collect()
+    }
+
+    /// Notes a record. Returns whether its group is in several partitions.
+    pub(crate) fn see(&mut self, sighting: &Sighting) -> bool {
+        let (id, seen) = (sighting.id(), sighting.place);
         let places =
             self.recent.entry(id).or_insert_with(|| self.older.remove(&id).unwrap_or_default());
-        let mut own =
-            Place { partition, first: time, last: time, record_key: stored.key().map(hash) };
-        if let Some(index) = places.iter().position(|it| it.partition == partition) {
-            let known = places.swap_remove(index);
-            (own.first, own.last) = (known.first.min(time), known.last.max(time));
-            own.record_key.take_if(|key| known.record_key != Some(*key));
+        if let Some(place) = places.iter_mut().find(|place| place.partition == seen.partition) {
+            place.extend(&seen);
+        } else {
+            places.reserve_exact(1);
+            places.push(seen);
         }
-        let is_move = |other: &Place| {
-            self.original.is_some_and(|it| own.moved_to(other, it) || other.moved_to(&own, it))
+        places.len() > 1
+    }
+
+    /// Two places of a group that was just seen, if nothing orders them. Either may have finished.
+    pub(crate) fn split(&self, sighting: &Sighting) -> Option<[Place; 2]> {
+        let places = self.recent.get(&sighting.id())?;
+        places.iter().enumerate().find_map(|(index, one)| {
+            let is_split =
+                |other: &&Place| !self.has_moved(one, other) && !self.has_moved(other, one);
+            Some([*one, *places[index + 1..].iter().find(is_split)?])
+        })
+    }
+
+    /// The group's records in this partition have finished, so none can be overtaken.
+    pub(crate) fn forget(&mut self, sighting: &Sighting, partition: Partition) {
+        if let Some(places) = self.recent.get_mut(&sighting.id()) {
+            places.retain(|place| place.partition != partition);
+        }
+    }
+
+    /// Whether growth can have moved the whole group.
+    fn has_moved(&self, from: &Place, to: &Place) -> bool {
+        if from.record_key.is_some() && from.record_key == to.record_key {
+            return true;
+        }
+        let (old, new) = (from.partition.get(), to.partition.get());
+        from.last_time < to.first_time
+            && match self.growth {
+                // Each growth starts a routing epoch.
+                Growth::Coordinated => false,
+                Growth::Unordered => self
+                    .ends_at_growth
+                    .get(old as usize)
+                    .is_some_and(|end| from.first_offset < *end),
+                Growth::Multiples { original } => (original..=new)
+                    .step_by(original.max(1) as usize)
+                    .any(|count| new.checked_rem(count) == Some(old)),
+            }
+    }
+}
+
+impl Sighting {
+    /// `stored` must have its own key.
+    pub(crate) fn new(partition: Partition, stored: &Stored, group: GroupKey) -> Self {
+        let place = Place {
+            partition,
+            first_offset: stored.offset,
+            last_offset: stored.offset,
+            first_time: stored.log_time,
+            last_time: stored.log_time,
+            record_key: stored.key().map(hash),
         };
-        let other = places.iter().find(|other| !is_move(other)).map(|other| other.partition);
-        places.reserve_exact(1);
-        places.push(own);
-        other
+        Self { group, routing: stored.routing, place }
+    }
+
+    /// Stands for a parked record of this group that its source log no longer has.
+    pub(crate) fn of_deleted(&self, parked: Parked) -> Self {
+        let long_ago = Timestamp::from_millis(i64::MIN);
+        let place = Place {
+            partition: parked.partition,
+            first_offset: parked.offset,
+            last_offset: parked.offset,
+            first_time: long_ago,
+            last_time: long_ago,
+            record_key: None,
+        };
+        Self { group: self.group.clone(), routing: self.routing, place }
+    }
+
+    fn id(&self) -> (u64, RoutingEpoch) {
+        (hash(&self.group), self.routing)
+    }
+}
+
+impl Parked {
+    pub(crate) fn new(group: &GroupKey, partition: Partition, offset: Offset) -> Self {
+        Self { hash: hash(group), partition, offset }
     }
 }
 
 impl Place {
-    /// Whether growth from `original` partitions can have moved the whole group from here to `next`.
-    fn moved_to(&self, next: &Self, original: u32) -> bool {
-        let (from, to) = (self.partition.get(), next.partition.get());
-        let mut counts = (original..=to).step_by(original.max(1) as usize);
-        let is_one_key = self.record_key.is_some() && self.record_key == next.record_key;
-        is_one_key || self.last < next.first && counts.any(|it| to.checked_rem(it) == Some(from))
+    fn extend(&mut self, other: &Self) {
+        self.first_offset = self.first_offset.min(other.first_offset);
+        self.last_offset = self.last_offset.max(other.last_offset);
+        self.first_time = self.first_time.min(other.first_time);
+        self.last_time = self.last_time.max(other.last_time);
+        self.record_key.take_if(|key| other.record_key != Some(*key));
     }
+}
+
+fn hash(key: &GroupKey) -> u64 {
+    GroupCursor::hash_of(Some(key))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
-use crate::types::{IsolatedProgress, LetterKind, Offset, Progress};
+use crate::types::{GroupKey, IsolatedProgress, LetterKind, Offset, Progress};
 
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
@@ -52,9 +52,17 @@ impl View {
         Self { removals, ..self }
     }
 
-    /// The source offset at which each held group begins.
-    pub(crate) fn held_offsets(&self) -> impl Iterator<Item = Offset> {
-        self.held.iter().flat_map(|groups| groups.values()).map(|group| group.source)
+    /// Each held group that has a key, and the source offset at which it begins.
+    pub(crate) fn held_groups(&self) -> impl Iterator<Item = (&GroupKey, Offset)> {
+        let held = self.held.iter().flat_map(|groups| groups.iter());
+        held.filter_map(|(group, held)| Some((group.as_ref()?, held.source)))
+    }
+
+    /// Whether a group is not held, and its record at `offset` is finished.
+    pub(crate) fn has_finished(&self, group: &GroupKey, offset: Offset) -> bool {
+        let group = Some(group.clone());
+        !self.held.iter().any(|groups| groups.contains_key(&group))
+            && self.is_committed(Predecessor::Record(offset), &group)
     }
 
     pub(crate) fn starting_at(self, earliest: Offset) -> Self {
