@@ -25,6 +25,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The compatibility checks read the previous release.
+          fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version

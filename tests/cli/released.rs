@@ -1,7 +1,10 @@
-//! The files that the CLI of 0.1.5 wrote. See `tests/compat/README.md`.
+//! The files that the CLI of 0.1.5 and 0.1.7 wrote. See `tests/compat/README.md`.
 
 use std::fs;
 use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use crate::support::Folder;
 
@@ -13,12 +16,37 @@ fn a_dead_letter_that_is_in_order_covers_the_finished_record_before_it() {
     let mut copy = Command::new("cp");
     copy.args(["-R", &format!("{FIXTURES}/in-order/.")]).arg(folder.path(""));
     assert!(copy.status().unwrap().success());
-    assert_eq!(folder.fields("status orders", "committed lag"), serde_json::json!([0, 3]));
+    assert_eq!(folder.fields("status orders", "committed lag"), json!([0, 3]));
     let consume =
         "consume orders --subscription billing --config procession.toml --until-end --json";
     assert_eq!(folder.run(consume).column("payload"), [r#"{"k":"a","step":"running"}"#]);
     folder.ok("dead redrive --log dead a");
     assert_eq!(folder.run(consume).column("payload"), [r#"{"k":"a","step":"dead"}"#]);
+}
+
+#[test]
+fn the_configuration_and_the_park_log_of_a_production_subscription_keep_working() {
+    let folder = Folder::new();
+    let mut copy = Command::new("cp");
+    copy.args(["-R", &format!("{FIXTURES}/../0.1.7/production/.")]).arg(folder.path(""));
+    assert!(copy.status().unwrap().success());
+    folder.ok("parked redrive --log billing-parked acme/parked");
+    // The paused keys keep the run from ending.
+    let mut consumer =
+        folder.start("consume orders --subscription billing --config procession.toml --json");
+    let mut rows = [(); 3].map(|()| {
+        let record: Value = serde_json::from_str(&consumer.line()).unwrap();
+        record["payload"].as_str().unwrap().to_owned()
+    });
+    rows.sort_by_key(|row| row.contains("acme/parked"));
+    let expected = [("acme/ok", "unread"), ("acme/parked", "bad"), ("acme/parked", "2")];
+    assert_eq!(rows, expected.map(|(key, step)| format!(r#"{{"k":"{key}","step":"{step}"}}"#)));
+    consumer.signal(Signal::TERM);
+    assert_eq!(consumer.wait().ok(), "");
+    assert_eq!(
+        folder.fields("parked list --log billing-parked", "key letters"),
+        json!(["globex/parked", 2])
+    );
 }
 
 #[test]

@@ -305,6 +305,45 @@ fn a_released_handover_holds_its_running_key_and_keeps_its_result() {
     assert_eq!(handled.try_iter().collect::<Vec<_>>(), [(2, held)]);
 }
 
+#[test]
+fn a_released_production_subscription_keeps_its_progress_controls_and_parked_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    copy_folder(&Path::new(FIXTURES).join("0.1.7/production"), folder.path());
+    let log = FileLog::open(folder.path().join("orders")).open_blocking().unwrap();
+    let parked = FileLog::open(folder.path().join("billing-parked")).open_blocking().unwrap();
+    assert_eq!(
+        block_on(Letters::new(parked.clone()).of_tenant("globex").redrive_all()).unwrap(),
+        2
+    );
+    block_on(parked.close()).unwrap();
+    let builder = block_on(log.subscribe_for_production("billing")).unwrap();
+    let consumer = builder.tenant("prefix", tenant).concurrency(1).until_end().build().unwrap();
+    let (handle, (sender, handled)) = (consumer.handle(), mpsc::channel());
+    let row = |turn: &Turn| {
+        let row: serde_json::Value = serde_json::from_slice(turn.payload()).unwrap();
+        format!("{}-{}", turn.group().unwrap(), row["step"].to_string().trim_matches('"'))
+    };
+    let run = consumer.run_local(async |turn: Turn| {
+        sender.send((row(&turn), handle.stored_controls().unwrap())).unwrap();
+        if *turn.group().unwrap() == "acme/ok" {
+            handle.store_control(Control::ResumeTenant("globex".into())).await?;
+            handle.store_control(Control::ResumeGroup("acme/paused".into())).await?;
+        }
+        Ok::<_, procession::Error>(())
+    });
+    block_on(run).unwrap();
+    let (rows, controls): (Vec<_>, Vec<_>) = handled.try_iter().unzip();
+    assert_eq!(rows[0], "acme/ok-unread");
+    let stored = [
+        Control::PauseGroup("acme/paused".into()),
+        Control::LimitTenant("acme".into(), TenantLimits::new().weight(3).concurrency(5)),
+        Control::PauseTenant("globex".into()),
+    ];
+    assert_eq!(controls[0], stored);
+    let resumed = "acme/paused-1 acme/paused-2 globex/parked-bad globex/parked-2 globex/paused-1 globex/paused-2";
+    assert_eq!(by_group(rows), format!("acme/ok-unread {resumed}"));
+}
+
 struct Fixture {
     orders: FileLog,
     parked: FileLog,

@@ -5,10 +5,12 @@ and in `examples/` the SQL programs from tests/compat/generate.
 """
 
 import json
+import re
 import shutil
 import signal
 import sqlite3
 import subprocess
+import tomllib
 from contextlib import closing
 from pathlib import Path
 
@@ -18,7 +20,7 @@ from harness.processes import Process, wait_until
 from harness.run import BACKENDS, Run
 from harness.tools import ROOT, TARGET, build
 
-PREVIOUS = (ROOT / "tests/compat/previous-release").read_text().strip()
+PREVIOUS = tomllib.loads((ROOT / "tests/compat/previous-release.toml").read_text())["commit"]
 # The programs in tests/compat/generate that are built as examples of the release's procession-sql.
 SQL_PROGRAMS = ("sql_fixture", "timers_fixture")
 KEYS = [f"key{n}" for n in range(16)]
@@ -60,10 +62,13 @@ def shared(run: Run, backend: str) -> Shared:
     return Shared(run, backend)
 
 
+@pytest.mark.parametrize("settings", ["park", "init"])
 @pytest.mark.parametrize("first", ["old", "new"])
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_both_versions_share_a_log(shared: Shared, old: Path, built: Path, first: str) -> None:
+def test_both_versions_share_a_log(shared: Shared, old: Path, built: Path, first: str, settings: str) -> None:
     """Each sends, consumes, parks, redrives and discards, and the first is killed."""
+    if settings == "init":
+        shared.init(old)
     shared.check(*((old, built) if first == "old" else (built, old)))
 
 
@@ -138,6 +143,7 @@ class Shared:
         self.run, self.folder = run, run.folder
         self.log, self.park = "orders", "parked"
         self.options: list[str] = []
+        self.is_configured = False
         self.sent = 0
         if backend == "kafka":
             topics = run.kafka.new_topic(8), run.kafka.new_topic(1)
@@ -148,6 +154,15 @@ class Shared:
             url = run.postgres.new_database()
             self.log, self.park = (f"{url}?log={name}" for name in (self.log, self.park))
         (self.folder / "effects").touch()
+
+    def init(self, tool: Path) -> None:
+        """From now on, the members use the file that this version prints, and the logs that it creates."""
+        name = self.log[-6:]
+        command = [str(tool / "procession"), "init", self.log, "--subscription", name]
+        printed = subprocess.run(command, cwd=self.folder, stdout=subprocess.PIPE, check=True).stdout
+        (self.folder / "procession.toml").write_bytes(printed)
+        self.park = re.sub(r"[^/=]*$", f"{name}-parked", self.log, count=1)
+        self.is_configured = True
 
     def check(self, first: Path, second: Path) -> None:
         self.send(first)
@@ -217,7 +232,8 @@ class Shared:
 
     def consume(self, tool: Path, member: str) -> Process:
         command = [str(tool / "procession"), "consume", self.log, "--subscription", self.log[-6:]]
-        command += ["--park", self.park, "--exec", HANDLER, *self.options]
+        command += ["--config", "procession.toml"] if self.is_configured else ["--park", self.park]
+        command += ["--exec", HANDLER, *self.options]
         return self.run.start(command, MEMBER=member)
 
     def effects(self) -> list[tuple[str, str, int]]:
