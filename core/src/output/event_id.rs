@@ -1,10 +1,45 @@
-//! Derives the event id of an output from its source. Inboxes store these ids, so the hash must not change.
+//! Generates the event ids of derived records. Inboxes store these ids, so the hashes must not change.
 
 use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::types::{EVENT_ID_HEADER, Headers, LogUuid, Partition, Record, Stored};
+
+/// Repeats the event id if the application has not chosen it. An id that is set later no longer matches it.
+const GENERATED_HEADER: &str = "procession-generated-id";
+
+/// For the outbox and the spool.
+#[doc(hidden)]
+impl Record {
+    /// Gives a record its event id before `sender` stores it. An id that the application has chosen is kept.
+    ///
+    /// A generated id was copied from a consumed record, so other records may share it. It is replaced by one that
+    /// also depends on the contents, and so is the same when the handler runs again.
+    #[must_use]
+    pub fn with_own_event_id(self, sender: &str, new_id: impl FnOnce() -> String) -> Self {
+        let id = match of(self.headers()) {
+            None => new_id(),
+            Some(copied) if is_generated(self.headers()) => derive_from_copy(sender, copied, &self),
+            Some(_) => return self,
+        };
+        self.with_generated_event_id(id.as_bytes())
+    }
+
+    /// Replaces the event id, and marks it as generated.
+    #[must_use]
+    pub fn with_generated_event_id(mut self, id: &[u8]) -> Self {
+        let is_id = |name: &str| name == EVENT_ID_HEADER || name == GENERATED_HEADER;
+        if self.headers().iter().any(|(name, _)| is_id(name)) {
+            let headers = self.take_headers();
+            let others = headers.iter().filter(|(name, _)| !is_id(name));
+            let others = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
+            let (key, payload) = self.take_key_and_payload();
+            self = Self::from_parts(key, payload, others, self.timestamp());
+        }
+        self.with_header(EVENT_ID_HEADER, id).with_header(GENERATED_HEADER, id)
+    }
+}
 
 /// The id of the output with this `index` among those of `sources`, which are in `partition` of `log`.
 pub(super) fn derive(
@@ -13,11 +48,8 @@ pub(super) fn derive(
     sources: &[Stored],
     index: u32,
 ) -> String {
-    let mut hasher = SipHasher13::new();
-    let mut add = |part: &[u8]| {
-        hasher.write(&(part.len() as u64).to_le_bytes());
-        hasher.write(part);
-    };
+    let mut hash = IdHash::default();
+    let mut add = |part: &[u8]| hash.add(part);
     add(subscription.as_bytes());
     add(&log.as_u128().to_le_bytes());
     add(&index.to_le_bytes());
@@ -33,23 +65,62 @@ pub(super) fn derive(
             add(&source.offset.get().to_le_bytes());
         }
     }
-    format!("{:032x}", hasher.finish128().as_u128())
+    hash.finish()
 }
 
 /// Adds an id, unless the handler has chosen one. An id that a forwarded record has from its source is replaced,
 /// because several outputs could share it.
-pub(super) fn add(mut record: Record, sources: &[Stored], id: impl FnOnce() -> String) -> Record {
-    let Some(own) = of(record.headers()) else { return record.with_header(EVENT_ID_HEADER, id()) };
-    if sources.iter().all(|source| of(source.headers()) != Some(own)) {
-        return record;
+pub(super) fn add(record: Record, sources: &[Stored], id: impl FnOnce() -> String) -> Record {
+    let is_chosen = of(record.headers()).is_some_and(|own| {
+        !is_generated(record.headers())
+            && sources.iter().all(|source| of(source.headers()) != Some(own))
+    });
+    if is_chosen { record } else { record.with_generated_event_id(id().as_bytes()) }
+}
+
+fn derive_from_copy(sender: &str, copied: &[u8], record: &Record) -> String {
+    let mut hash = IdHash::default();
+    hash.add(sender.as_bytes());
+    hash.add(copied);
+    hash.add_optional(record.key().map(AsRef::as_ref));
+    hash.add_optional(record.payload().map(AsRef::as_ref));
+    // The other headers can differ between two deliveries of one event.
+    let is_content = |name: &str| {
+        !name.starts_with("procession-") && !["traceparent", "tracestate"].contains(&name)
+    };
+    // Sorted, because a handler may have copied them through a hash map.
+    let mut headers = Vec::from_iter(record.headers().iter().filter(|(name, _)| is_content(name)));
+    headers.sort_unstable();
+    for (name, value) in headers {
+        hash.add(name.as_bytes());
+        hash.add_optional(value);
     }
-    let headers = record.take_headers();
-    let others = headers.iter().filter(|(name, _)| *name != EVENT_ID_HEADER);
-    let others = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
-    let (key, payload) = record.take_key_and_payload();
-    Record::from_parts(key, payload, others, record.timestamp()).with_header(EVENT_ID_HEADER, id())
+    hash.finish()
 }
 
 fn of(headers: &Headers) -> Option<&[u8]> {
     headers.get(EVENT_ID_HEADER).filter(|id| !id.is_empty())
+}
+
+fn is_generated(headers: &Headers) -> bool {
+    headers.get(GENERATED_HEADER).is_some_and(|id| of(headers) == Some(id))
+}
+
+#[derive(Default)]
+struct IdHash(SipHasher13);
+
+impl IdHash {
+    fn add(&mut self, part: &[u8]) {
+        self.0.write(&(part.len() as u64).to_le_bytes());
+        self.0.write(part);
+    }
+
+    fn add_optional(&mut self, part: Option<&[u8]>) {
+        self.0.write(&[u8::from(part.is_some())]);
+        self.add(part.unwrap_or_default());
+    }
+
+    fn finish(&self) -> String {
+        format!("{:032x}", self.0.finish128().as_u128())
+    }
 }

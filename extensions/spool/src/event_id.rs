@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use procession_core::{EVENT_ID_HEADER, Record};
+use procession_core::Record;
 
 /// Counts up from a random 128-bit number. Nothing is stored, so a restored or copied folder repeats no id.
 #[derive(Debug)]
@@ -26,10 +26,9 @@ impl EventIds {
     }
 }
 
-/// Adds `id` as 32 hexadecimal digits, unless the record has an event id.
+/// Adds `id` as 32 hexadecimal digits, unless the record has an event id. One that was generated for another record is
+/// derived again.
 pub(crate) fn with_event_id(record: Record, id: u128) -> Record {
-    match record.headers().get(EVENT_ID_HEADER) {
-        Some(_) => record,
-        None => record.with_header(EVENT_ID_HEADER, format!("{id:032x}")),
-    }
+    // Not the spool's path: a handler that runs again on another host must derive the same ids.
+    record.with_own_event_id("", || format!("{id:032x}"))
 }

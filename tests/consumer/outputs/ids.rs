@@ -70,7 +70,9 @@ fn a_repeated_event_yields_the_same_ids_and_a_forwarded_id_is_replaced() {
     let ids = site.event_ids();
     assert_eq!((&ids[..3], &ids[2][..]), (&ids[3..6], "own"));
     assert_eq!([0, 1, 6, 7].map(|at| &ids[at]).into_iter().collect::<HashSet<_>>().len(), 4);
-    assert!(read(&site.target).iter().all(|it| it.headers().iter().count() == 1));
+    // A generated id is marked as such.
+    let headers = Vec::from_iter(read(&site.target).iter().map(|it| it.headers().iter().count()));
+    assert_eq!(headers, [2, 2, 1].repeat(3));
 }
 
 #[test]

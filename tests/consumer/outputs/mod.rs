@@ -270,11 +270,11 @@ fn emit_refuses_bad_input_and_adds_nothing() {
     let builder = site.builder().budget(Budget::new(100, 1500));
     let summary = site.finish(builder, async |turn| {
         let foreign = procession::Stored { offset: Offset::new(9), ..turn.record().clone() };
-        turn.emit(&site.output, large(900))?;
+        turn.emit(&site.output, large(850))?;
         let failures = [
             // It would fit without its event id.
             turn.emit(&site.output, large(990)),
-            turn.emit(&site.output, large(900)),
+            turn.emit(&site.output, large(850)),
             turn.emit(&undeclared, large(1)),
             turn.emit_for(&foreign, &site.output, large(1)),
         ];

@@ -43,7 +43,8 @@ fn read(log: &KafkaLog) -> BTreeMap<u64, Vec<u64>> {
                 for stored in chunk.records {
                     let n = str::from_utf8(stored.payload()).unwrap().parse().unwrap();
                     let id = stored.headers().get(EVENT_ID_HEADER).unwrap();
-                    assert_eq!(stored.record, record(n).with_header(EVENT_ID_HEADER, id));
+                    let sent = record(n).with_header(EVENT_ID_HEADER, id);
+                    assert_eq!(stored.record, sent.with_header("procession-generated-id", id));
                     if seen.insert(id.to_vec()) {
                         keys.entry(n % KEYS).or_default().push(n);
                     }

@@ -271,11 +271,4 @@ impl ExtensionHandle<'_> {
             engine.warn(&Warning::ReplaySkipped { partition, offset });
         }
     }
-
-    /// Reports [`Warning::EventIdReused`].
-    pub fn warn_event_id_reused(&self, partition: PartitionId, offset: Offset) {
-        if let Some(engine) = self.0.engine() {
-            engine.warn(&Warning::EventIdReused { partition, offset });
-        }
-    }
 }

@@ -50,7 +50,6 @@ impl<'a> WarningFields<'a> {
             Warning::TurnStuck { group, offset, .. } => of_record("turn_stuck", group, offset),
             Warning::LeaseLost { group, offset, .. } => of_record("lease_lost", group, offset),
             Warning::ReplaySkipped { offset, .. } => at("replay_skipped", offset),
-            Warning::EventIdReused { offset, .. } => at("event_id_reused", offset),
             Warning::DeliveryDropped { group, offset, .. } => {
                 of_record("delivery_dropped", group, offset)
             }

@@ -184,17 +184,6 @@ pub enum Warning {
         /// The name of the log.
         log: String,
     },
-    /// The SQL inbox skipped a record because it has applied an event with the same id and another key. Reported once
-    /// per claim.
-    ///
-    /// Remedy: Give each event its own id. Do not copy the event id header to derived records.
-    #[non_exhaustive]
-    EventIdReused {
-        /// The partition.
-        partition: PartitionId,
-        /// The skipped record.
-        offset: Offset,
-    },
     /// The SQL inbox skips records that it has applied before. That is expected for a few records after a crash.
     /// After a seek it means that the replay has no effect. Reported once per claim.
     ///
@@ -905,7 +894,6 @@ impl Warning {
             | Self::HeldBack { partition, .. }
             | Self::LeaseLost { partition, .. }
             | Self::ReplaySkipped { partition, .. }
-            | Self::EventIdReused { partition, .. }
             | Self::KeepsFailing { partition, .. }
             | Self::Failed { partition, .. }
             | Self::TurnSlow { partition, .. }

@@ -75,11 +75,6 @@ impl fmt::Display for Warning {
                 "partition {partition}: the inbox skips records that it has already applied, such as offset {offset}; \
                  that is expected after a crash; to apply records again, seek with `Inbox::seek` or call `Inbox::forget`"
             ),
-            Self::EventIdReused { partition, offset } => write!(
-                f,
-                "partition {partition}: the inbox skipped offset {offset}, because it has applied an event with the same \
-                 id and another key; give each event its own id, and do not copy the event id header to derived records"
-            ),
             Self::NoWorkers => f.write_str(
                 "no worker is connected, so no turn runs; start a worker with the lease server's folder",
             ),

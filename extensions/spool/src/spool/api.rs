@@ -89,8 +89,7 @@ impl Spool {
     /// A refused record does not stop later sends. If a record must not be stored without its predecessor, await each
     /// send before the next.
     ///
-    /// A record that copies the headers of a consumed one also copies its event id. Give each derived record its own,
-    /// or a consumer that deduplicates drops all but the first.
+    /// A record that has copied a generated [event id](procession_core::EVENT_ID_HEADER) from a consumed one gets its own.
     ///
     /// # Cancel safety
     /// As [`Producer::send`]: the record may still be stored.

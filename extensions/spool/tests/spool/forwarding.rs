@@ -42,6 +42,26 @@ fn a_record_arrives_with_its_key_headers_timestamp_and_event_id() {
 }
 
 #[test]
+fn records_that_copy_a_generated_id_get_their_own_and_keep_it_in_a_repeat() {
+    let (transfers, entries) = (Target::new(), Target::new());
+    let spool = open(&MemoryDisk::new());
+    send(&spool, 0..1);
+    transfers.drain(&spool);
+    let headers = transfers.records()[0].headers().clone();
+    // The handler runs again on another host.
+    for _ in 0..2 {
+        let spool = open(&MemoryDisk::new());
+        for n in 0..10 {
+            let entry = numbered(n, 0);
+            let (key, payload) = (entry.key().cloned(), entry.payload().cloned());
+            block_on(spool.send(Record::from_parts(key, payload, headers.clone(), None))).unwrap();
+        }
+        entries.drain(&spool);
+    }
+    assert_eq!(entries.deduplicated(), expected(0..10));
+}
+
+#[test]
 fn a_recreated_spool_repeats_no_event_id() {
     let target = Target::new();
     for numbers in [0..10, 10..20] {

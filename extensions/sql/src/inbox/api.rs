@@ -43,7 +43,8 @@ use crate::schema;
 ///
 /// # Duplicates
 /// A record's id is the first of these that is present and not empty. Each subscription applies an id once,
-/// whatever its key or log. If the keys differ, it reports [`EventIdReused`](procession_core::Warning::EventIdReused).
+/// whatever its log. A record whose id was applied for another key fails permanently, so the policy parks it. The error
+/// says how to apply it.
 ///
 /// | Id | Recognises |
 /// |---|---|

@@ -43,9 +43,8 @@ pub(super) async fn mark<DB: Database>(
         let marks: HashMap<_, _> = marks.iter().map(|mark| (&mark.id, mark)).collect();
         let mut outdated = Vec::new();
         for &entry in &skipped {
-            let Some(notice) = marks.get(&entry.id).and_then(|it| compare(key, entry, it)) else {
-                continue;
-            };
+            let Some(mark) = marks.get(&entry.id) else { continue };
+            let Some(notice) = compare(key, entry, mark)? else { continue };
             notices.report(subscription, turn, notice, entry.offset);
             if notice == Notice::OffsetReused {
                 outdated.push(entry);
@@ -102,15 +101,27 @@ async fn check_epoch<DB: Database>(
 }
 
 /// Compares a record with the mark that has its id. `None` for an event that was sent again.
-fn compare(key: &Key, entry: &Entry, mark: &tables::Mark) -> Option<Notice> {
+fn compare(key: &Key, entry: &Entry, mark: &tables::Mark) -> Result<Option<Notice>, Failure> {
     if mark.digest.is_some_and(|digest| digest != entry.digest) {
-        return Some(if is_event(&entry.id) {
-            Notice::EventIdReused
-        } else {
-            Notice::OffsetReused
-        });
+        return match is_event(&entry.id) {
+            true => Err(event_id_reused(&key.subscription, mark)),
+            false => Ok(Some(Notice::OffsetReused)),
+        };
     }
-    (mark.applied == RecordId::new(key.log, key.partition, entry.offset)).then_some(Notice::Replay)
+    let is_replay = mark.applied == RecordId::new(key.log, key.partition, entry.offset);
+    Ok(is_replay.then_some(Notice::Replay))
+}
+
+/// Only the sender knows whether such a record is a repeat with a corrected key, or another event.
+fn event_id_reused(subscription: &str, mark: &tables::Mark) -> Failure {
+    let RecordId { partition, offset, .. } = mark.applied;
+    Failure::permanent(format!(
+        "the inbox has applied the same event id for another key, at offset {offset} of partition {partition}; if this \
+         record repeats that event, discard it; otherwise run `DELETE FROM procession_inbox WHERE subscription = '{}' \
+         AND serial = {} AND applied_offset = {offset}`, redrive it, and let the sender give each event its own id",
+        subscription.replace('\'', "''"),
+        mark.serial
+    ))
 }
 
 fn ids<'a>(entries: &[&'a Entry]) -> Vec<Option<&'a [u8]>> {

@@ -9,8 +9,6 @@ use procession_core::{Epoch, Handle, Offset, PartitionId, Turn};
 pub(super) enum Notice {
     /// The record itself was applied before, and is skipped.
     Replay,
-    /// An event with the record's id and another key was applied, and the record is skipped.
-    EventIdReused,
     /// Another record was applied at this offset, and this one is applied too.
     OffsetReused,
 }
@@ -38,14 +36,8 @@ impl Notices {
             (Notice::Replay, Some(it)) => {
                 return it.extension().warn_replay_skipped(partition, offset);
             }
-            (Notice::EventIdReused, Some(it)) => {
-                return it.extension().warn_event_id_reused(partition, offset);
-            }
             (Notice::Replay, None) => {
                 "is skipped, because it was applied before; to apply records again, use `Inbox::seek`"
-            }
-            (Notice::EventIdReused, None) => {
-                "is skipped, because an event with the same id and another key was applied; give each event its own id"
             }
             (Notice::OffsetReused, _) => {
                 "is applied although the inbox has applied another record at that offset; the log was restored or \

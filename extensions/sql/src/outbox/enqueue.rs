@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
-use procession_core::{EVENT_ID_HEADER, Error, ErrorKind, Headers, Record, Timestamp};
+use procession_core::{Error, ErrorKind, Headers, Record, Timestamp};
 
 use super::numbers::{FIRST_HEADER, first_header};
 use super::statement::{bytes, int, key_hash, unsigned_at};
@@ -55,10 +55,8 @@ impl NewRow {
                 .with_hint("the record has no key; add one"));
         };
         // A copy of a consumed record is not the first of its key in this outbox.
-        let mut record = without_headers(record, &[FIRST_HEADER]);
-        if record.headers().get(EVENT_ID_HEADER).is_none() {
-            record = record.with_header(EVENT_ID_HEADER, new_event_id());
-        }
+        let record =
+            without_headers(record, &[FIRST_HEADER]).with_own_event_id(outbox, new_event_id);
         #[cfg(feature = "opentelemetry")]
         let record = record.with_trace_context();
         Ok(Self { key_hash, record })

@@ -127,9 +127,7 @@ impl Outbox {
     /// The record gets an [event id](procession_core::EVENT_ID_HEADER) and the current time, unless it has them. With
     /// the `opentelemetry` feature it also gets the trace context of the current span.
     ///
-    /// A clone of a consumed record, or a copy of its headers, keeps the event id, and an inbox applies each id once
-    /// whatever its key. If you derive several records from one, give each its own id with `with_header`, or build them
-    /// with `Record::new`.
+    /// A record that has copied a generated id from a consumed one gets its own, so a handler can split an event.
     ///
     /// # Ordering
     /// The key is locked until the transaction ends, and other transactions that enqueue for it wait. Two transactions

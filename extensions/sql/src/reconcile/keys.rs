@@ -46,7 +46,7 @@ pub enum DifferenceKind {
         /// The record's number.
         number: u64,
     },
-    /// An event with the record's id and another key was applied, so the inbox skips the record.
+    /// An event with the record's id and another key was applied, so the inbox does not apply the record.
     EventIdReused,
 }
 

@@ -58,9 +58,12 @@ pub(crate) fn is_timer(stored: &Stored) -> bool {
     stored.headers().get(ID_HEADER).is_some()
 }
 
-/// The record for a handler. If the handler forwards it with its token, the next inbox would skip it.
+/// The record for a handler. If the handler forwards it with its token, the next inbox would skip it. Without the
+/// token, its event id may be derived again like any generated one.
 pub(crate) fn without_token(stored: &Stored) -> Stored {
-    Stored { record: without_headers(stored.record.clone(), &[ID_HEADER]), ..*stored }
+    let Some(token) = Token::of(stored.headers()) else { return stored.clone() };
+    let record = without_headers(stored.record.clone(), &[ID_HEADER]);
+    Stored { record: record.with_generated_event_id(&token.event_id), ..*stored }
 }
 
 /// The start of the ids of a key's timers.

@@ -221,9 +221,9 @@ crate::on_each_database! {
         async fn a_slow_turn_with_its_duplicate_waiting_is_applied_once() {
             let db = test_db().await;
             let inbox = setup(&db.pool).await;
-            let record = |key| Record::new(key, "a").with_header(procession_core::EVENT_ID_HEADER, "1");
-            let log = log_of([record("k1"), record("k2")]).await;
-            let summary = inbox.run(once(&log), |tx, turn| Box::pin(async move {
+            // Two ordering keys let the copies run at once.
+            let log = log_of(["1", "2"].map(|order| event("1", "a").with_header("order", order))).await;
+            let summary = inbox.run(once(&log).ordering_header("order"), |tx, turn| Box::pin(async move {
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 insert(tx, turn).await
             }));

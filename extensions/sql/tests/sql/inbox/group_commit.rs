@@ -72,12 +72,12 @@ async fn a_failure_is_blamed_only_on_its_record<DB: App>(db: TestDb<DB>) {
 
 async fn duplicates_are_skipped_within_and_across_transactions<DB: App>(db: TestDb<DB>) {
     let inbox = setup(&db.pool).await.group_commit(HOUR);
-    let record = |(key, id): (&'static str, &'static str)| {
-        Record::new(key, id).with_header(EVENT_ID_HEADER, id)
-    };
+    // Two ordering keys let the copies of an event share a transaction.
+    let record = |(order, id)| event(id, id).with_header("order", order);
     let log = log_of([("1", "a"), ("2", "a"), ("3", "b")].map(record)).await;
     for duplicates in [1, 4] {
-        together(&mut inbox.build(separate(&log)).await.unwrap().stream(), 3, insert).await;
+        let consumer = inbox.build(separate(&log).ordering_header("order")).await.unwrap();
+        together(&mut consumer.stream(), 3, insert).await;
         assert_eq!(sorted(&db.pool).await, ["a", "b"]);
         assert_eq!(inbox.duplicates(), duplicates);
     }

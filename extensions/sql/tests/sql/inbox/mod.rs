@@ -3,6 +3,7 @@
 mod applying;
 mod classes;
 mod connections;
+mod event_ids;
 mod faults;
 mod fencing;
 pub(crate) mod fixtures;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use procession_core::{ConsumerBuilder, ErrorKind, Offset, Record, SeekTo};
 use procession_file::FileLog;
-use procession_sql::{DifferenceKind, Reconcile};
+use procession_sql::Reconcile;
 
 use super::fixtures::*;
 
@@ -95,18 +95,6 @@ crate::on_each_database! {
             )).await;
             drain(&inbox, separate(&log)).await;
             assert_eq!((effects(&db.pool).await.len(), inbox.duplicates()), (2, 2));
-        }
-
-        async fn an_event_id_on_two_keys_is_reported() {
-            let db = test_db().await;
-            let record = |key| Record::new(key, "a").with_header(procession_core::EVENT_ID_HEADER, "1");
-            let (inbox, log) = (setup(&db.pool).await, log_of(["k1", "k2", "k3"].map(record)).await);
-            let warnings = warnings(&inbox, once(&log)).await;
-            assert!(matches!(&warnings[..], [one] if one.contains("another key")), "{warnings:?}");
-            assert_eq!(effects(&db.pool).await, ["a"]);
-            let mut found = Vec::new();
-            Reconcile::new(&inbox, "s").run(&log, &log.store(), |it| found.push(it.kind)).await.unwrap();
-            assert_eq!(found, [DifferenceKind::EventIdReused; 2]);
         }
 
         async fn a_replay_that_is_skipped_is_reported_once_and_a_repeated_event_is_not() {

@@ -56,7 +56,7 @@ crate::on_each_database! {
             assert_eq!(check_order(&log).await, (10, 0));
             for (found, sent) in found.iter().zip(sent.iter().cycle()) {
                 assert_eq!((found.key(), found.payload()), (sent.key(), sent.payload()));
-                let own = |(name, _): &(&str, _)| ![EVENT_ID_HEADER, OUTBOX_SEQUENCE_HEADER].contains(name);
+                let own = |(name, _): &(&str, _)| ![EVENT_ID_HEADER, "procession-generated-id", OUTBOX_SEQUENCE_HEADER].contains(name);
                 assert!(found.headers().iter().filter(own).eq(sent.headers()));
                 assert!(sent.timestamp().is_none() || found.timestamp() == sent.timestamp());
             }
