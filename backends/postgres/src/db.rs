@@ -10,7 +10,9 @@ use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
 use procession_sql::backend::{KeptConnection, Running, message, on_connection, sleep, spawn};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
-use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
+use sqlx::{
+    Arguments, AssertSqlSafe, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type,
+};
 
 /// Above the 10 s for which the functions wait for a lock, so that such a wait gets its own error.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,6 +26,9 @@ const LOST_HISTORY: &str = "PR002";
 /// The constraint that a claim above the last epoch violates.
 const LAST_EPOCH: &str = "procession_log_last_epoch";
 
+/// The start of the name of every function, and of nothing else in a [`Statement`].
+const FUNCTION_PREFIX: &str = "procession_log_";
+
 /// A pool, and a way to reach its runtime. Clones share both.
 #[derive(Clone)]
 pub(crate) struct Db {
@@ -33,6 +38,22 @@ pub(crate) struct Db {
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// The default isolation level is above READ COMMITTED, so each statement needs an explicit transaction.
     is_strict: Arc<AtomicBool>,
+    schema: Schema,
+}
+
+/// The schema in which a log was opened. Statements name it, because a pooled connection may have kept another
+/// `search_path`. The functions that they call set their own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Schema(Arc<str>);
+
+impl Schema {
+    pub(crate) fn named(name: &str) -> Self {
+        Self(format!("\"{}\".", name.replace('"', "\"\"")).into())
+    }
+
+    fn qualify(&self, sql: &str) -> String {
+        sql.replace(FUNCTION_PREFIX, &[&self.0, FUNCTION_PREFIX].concat())
+    }
 }
 
 struct Dedicated {
@@ -73,6 +94,7 @@ impl Db {
             dedicated: None,
             tasks: dispatcher(),
             is_strict: Arc::default(),
+            schema: Schema::default(),
         };
         let settings = "SELECT current_setting('transaction_isolation') <> 'read committed',
             current_setting('transaction_read_only') = 'on'";
@@ -94,7 +116,16 @@ impl Db {
         let pool = Arc::new(options.connect_lazy_with((*self.connect_options()).clone()));
         let (parent, connection) = (Arc::clone(&self.pool), KeptConnection::default());
         let dedicated = Some(Arc::new(Dedicated { parent, connection }));
-        Self { pool, dedicated, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+        let (is_strict, schema) = (Arc::clone(&self.is_strict), self.schema.clone());
+        Self { pool, dedicated, tasks: dispatcher(), is_strict, schema }
+    }
+
+    pub(crate) fn in_schema(self, schema: Schema) -> Self {
+        Self { schema, ..self }
+    }
+
+    pub(crate) const fn schema(&self) -> &Schema {
+        &self.schema
     }
 
     pub(crate) fn connect_options(&self) -> Arc<PgConnectOptions> {
@@ -180,16 +211,18 @@ impl Db {
         loop {
             let (is_strict, statement) =
                 (self.is_strict.load(Ordering::Relaxed), statement.clone());
-            let (pool, limit) = (self.pool(), STATEMENT_TIMEOUT);
+            let (pool, limit, schema) = (self.pool(), STATEMENT_TIMEOUT, self.schema.clone());
             let result = match self.dedicated.as_deref() {
                 Some(Dedicated { connection, .. }) => {
                     connection
-                        .run(pool, limit, move |it| statement.fetch(it, is_strict).boxed())
+                        .run(pool, limit, move |it| statement.fetch(it, schema, is_strict).boxed())
                         .await
                 }
                 None => {
-                    on_connection(pool, limit, move |it| statement.fetch(it, is_strict).boxed())
-                        .await
+                    on_connection(pool, limit, move |it| {
+                        statement.fetch(it, schema, is_strict).boxed()
+                    })
+                    .await
                 }
             };
             let (error, is_uncertain) = match result {
@@ -264,11 +297,13 @@ impl Statement {
     pub(crate) async fn fetch(
         self,
         connection: &mut PgConnection,
+        schema: Schema,
         is_strict: bool,
     ) -> sqlx::Result<Vec<PgRow>> {
         let arguments = self.arguments.map_err(|error| sqlx::Error::Encode(error.into()))?;
-        let _running = Running(self.sql);
-        let query = sqlx::query_with(self.sql, arguments);
+        let sql = schema.qualify(self.sql);
+        let _running = Running(sql.clone().into());
+        let query = sqlx::query_with(AssertSqlSafe(sql), arguments);
         if !is_strict {
             return query.fetch_all(connection).await;
         }

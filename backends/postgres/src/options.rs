@@ -12,7 +12,7 @@ use procession_core::{
 use sqlx::PgPool;
 
 use crate::api::{Handle, PostgresLog};
-use crate::db::{Db, Statement, column, one, signed, uuid_at};
+use crate::db::{Db, Schema, Statement, column, one, signed, uuid_at};
 use crate::holds::monitor;
 use crate::log::{Sha256Router, Shared, Writer, background};
 use crate::members::Members;
@@ -44,14 +44,18 @@ pub struct PostgresOptions {
 enum Source {
     Pool(Arc<PgPool>),
     Url(Box<url::Database>),
+    /// The pool and the schema of an open log.
+    Beside(Arc<PgPool>, Schema),
 }
 
 impl PostgresLog {
     /// Opens the log `name`, of 1 to 255 bytes, and creates it and the tables if they are missing. Await the result on
     /// the pool's runtime; afterwards the log works on any executor.
     ///
-    /// Statements borrow a connection from the pool. Beyond the pool's limit, all its logs share one connection to
-    /// wait for records, and all their consumers one for heartbeats.
+    /// The log keeps the schema in which the `search_path` finds the tables now, whatever path a connection has later.
+    ///
+    /// Statements borrow a connection from the pool. Beyond the pool's limit, its logs of one schema share one
+    /// connection to wait for records, and all their consumers one for heartbeats.
     ///
     /// # Errors
     /// Awaiting fails with [`Config`](ErrorKind::Config) for an invalid setting, with
@@ -77,14 +81,15 @@ impl PostgresLog {
         PostgresOptions { lease: lease.unwrap_or(options.lease), ..options }
     }
 
-    /// Opens another log on this one's pool, from any executor.
+    /// Opens another log on this one's pool and in its schema, from any executor.
     pub(crate) async fn open_beside(
         &self,
         name: &str,
         change: impl FnOnce(PostgresOptions) -> PostgresOptions + Send,
     ) -> Result<Self, Error> {
         let db = &self.handle.shared.db;
-        let options = PostgresOptions::new(Ok((Source::Pool(db.shared_pool()), name.to_owned())));
+        let source = Source::Beside(db.shared_pool(), db.schema().clone());
+        let options = PostgresOptions::new(Ok((source, name.to_owned())));
         db.on_runtime(change(options).open()).await
     }
 }
@@ -196,15 +201,16 @@ impl PostgresOptions {
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
         let pool = match source {
-            Source::Pool(pool) => Arc::clone(pool),
+            Source::Pool(pool) | Source::Beside(pool, _) => Arc::clone(pool),
             Source::Url(options) => url::shared_pool(options).await?,
         };
         let db = Db::new(&pool).await?;
-        match self.must_exist {
-            true if self.keeps_schema => schema::check_readable(&pool).await?,
-            true => schema::migrate_existing(&pool).await?,
-            false => schema::migrate_for_log(&pool).await?,
-        }
+        let db = db.in_schema(match source {
+            Source::Beside(_, schema) => schema.clone(),
+            _ if self.keeps_schema => schema::check_readable(&pool).await?,
+            _ if self.must_exist => schema::migrate_existing(&pool).await?,
+            _ => schema::migrate_for_log(&pool).await?,
+        });
         let statement = Statement::new(
             "SELECT id, uuid::TEXT, record_bytes_max, retain_ms, retain_bytes, trim_unfinished, gen_random_uuid()::TEXT,
                 procession_log_home()

@@ -1,4 +1,4 @@
-//! Lets the logs of one pool share a value or a task.
+//! Lets the logs of one pool and schema share a value or a task.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -6,10 +6,16 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use sqlx::postgres::PgConnectOptions;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::db::Db;
+use crate::db::{Db, Schema};
 
-/// One value for each pool, for as long as it is used.
-pub(crate) struct PerPool<T>(Mutex<Vec<(Weak<PgConnectOptions>, Weak<T>)>>);
+/// One value for each pool and schema, for as long as it is used. Each schema numbers its own logs.
+pub(crate) struct PerPool<T>(Mutex<Vec<Entry<T>>>);
+
+struct Entry<T> {
+    pool: Weak<PgConnectOptions>,
+    schema: Schema,
+    value: Weak<T>,
+}
 
 impl<T> PerPool<T> {
     pub(crate) const fn new() -> Self {
@@ -24,14 +30,13 @@ impl<T> PerPool<T> {
         // Only the clones of a pool share this allocation.
         let pool = Arc::downgrade(&db.connect_options());
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        values.retain(|(_, value)| value.strong_count() > 0);
-        if let Some(value) =
-            values.iter().filter(|it| it.0.ptr_eq(&pool)).find_map(|it| it.1.upgrade())
-        {
+        values.retain(|entry| entry.value.strong_count() > 0);
+        let is_own = |entry: &&Entry<T>| entry.pool.ptr_eq(&pool) && entry.schema == *db.schema();
+        if let Some(value) = values.iter().filter(is_own).find_map(|entry| entry.value.upgrade()) {
             return Ok(value);
         }
         let value = Arc::new(create()?);
-        values.push((pool, Arc::downgrade(&value)));
+        values.push(Entry { pool, schema: db.schema().clone(), value: Arc::downgrade(&value) });
         Ok(value)
     }
 }

@@ -8,7 +8,7 @@ use procession_core::{BoxFuture, Error, ErrorKind};
 use procession_sql::backend::{END_WITH_CLIENT, on_connection};
 use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, PgPool};
 
-use crate::db::{MIGRATE_HINT, failed};
+use crate::db::{MIGRATE_HINT, Schema, failed};
 
 /// Includes the wait for another process that migrates.
 const MIGRATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -78,15 +78,16 @@ pub fn migrations() -> Vec<Migration> {
 /// [`Version`](ErrorKind::Version) if a newer release has changed the tables in a way that this one cannot use; any
 /// error of the database.
 pub async fn migrate(pool: &PgPool) -> Result<(), Error> {
-    migrate_boxed(pool).await
+    migrate_boxed(pool).await.map(drop)
 }
 
 #[inline(never)]
-fn migrate_boxed(pool: &PgPool) -> BoxFuture<'_, Result<(), Error>> {
+fn migrate_boxed(pool: &PgPool) -> BoxFuture<'_, Result<Schema, Error>> {
     Box::pin(async move {
-        let version =
-            on_connection(pool, MIGRATE_TIMEOUT, |connection| upgrade(connection).boxed());
-        accept("migrate the log tables", version.await.flatten()).map_err(|error| match error.kind() {
+        let installed = on_connection(pool, MIGRATE_TIMEOUT, |connection| {
+            async move { Installed::find(upgrade(connection).await?, connection).await }.boxed()
+        });
+        accept("migrate the log tables", installed.await.flatten()).map_err(|error| match error.kind() {
             ErrorKind::Denied => error.with_hint(
                 "run `procession migrate` or call `procession::postgres::migrate` as the owner of the tables, with the right to create in their schema",
             ),
@@ -96,7 +97,7 @@ fn migrate_boxed(pool: &PgPool) -> BoxFuture<'_, Result<(), Error>> {
 }
 
 /// Like [`migrate`], but it does not hide the tables of a dedicated schema, whose consumers would miss all later sends.
-pub(crate) async fn migrate_for_log(pool: &PgPool) -> Result<(), Error> {
+pub(crate) async fn migrate_for_log(pool: &PgPool) -> Result<Schema, Error> {
     let tables = on_connection(pool, MIGRATE_TIMEOUT, |connection| find(connection).boxed());
     match tables.await.flatten().map_err(|error| failed(CHECK.to_owned(), error))? {
         Some(Tables { schema, is_used: false, .. }) if schema != "public" => {
@@ -105,42 +106,64 @@ pub(crate) async fn migrate_for_log(pool: &PgPool) -> Result<(), Error> {
                  create separate tables with `procession migrate` or `procession::postgres::migrate`"
             )))
         }
-        _ => migrate(pool).await,
+        _ => migrate_boxed(pool).await,
     }
 }
 
 /// Like [`migrate`], but fails with `NotFound` if the tables are missing.
-pub(crate) async fn migrate_existing(pool: &PgPool) -> Result<(), Error> {
-    match applied(pool).await? {
-        version if (1..known()).contains(&version) => migrate(pool).await,
-        version => accept(CHECK, Ok(version)),
+pub(crate) async fn migrate_existing(pool: &PgPool) -> Result<Schema, Error> {
+    let installed = installed(pool).await?;
+    match installed.version {
+        version if (1..known()).contains(&version) => migrate_boxed(pool).await,
+        _ => accept(CHECK, Ok(installed)),
     }
 }
 
 /// Fails unless logs can be read without a migration.
-pub(crate) async fn check_readable(pool: &PgPool) -> Result<(), Error> {
-    match applied(pool).await? {
+pub(crate) async fn check_readable(pool: &PgPool) -> Result<Schema, Error> {
+    let installed = installed(pool).await?;
+    match installed.version {
         version if (1..READABLE).contains(&version) => Err(Error::new(ErrorKind::Version, CHECK).with_hint(
             "they are older than version 0.1.3, and reading does not upgrade them; run `procession migrate` as their owner",
         )),
-        version if (READABLE..known()).contains(&version) => Ok(()),
-        version => accept(CHECK, Ok(version)),
+        version if (READABLE..known()).contains(&version) => Ok(installed.schema),
+        _ => accept(CHECK, Ok(installed)),
     }
 }
 
 /// The version of the tables, or 0.
 pub(crate) async fn applied(pool: &PgPool) -> Result<i64, Error> {
-    let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| version(connection).boxed());
-    version.await.flatten().map_err(|error| failed(CHECK.to_owned(), error))
+    Ok(installed(pool).await?.version)
 }
 
-fn accept(operation: &'static str, version: sqlx::Result<i64>) -> Result<(), Error> {
-    match version.map_err(|error| failed(operation.to_owned(), error))? {
+/// The tables as one connection sees them. Another of the pool may have a different `search_path`.
+struct Installed {
+    version: i64,
+    schema: Schema,
+}
+
+impl Installed {
+    async fn find(version: i64, connection: &mut PgConnection) -> sqlx::Result<Self> {
+        let schema = find(connection).await?.map(|tables| Schema::named(&tables.schema));
+        Ok(Self { version, schema: schema.unwrap_or_default() })
+    }
+}
+
+async fn installed(pool: &PgPool) -> Result<Installed, Error> {
+    let installed = on_connection(pool, MIGRATE_TIMEOUT, |connection| {
+        async move { Installed::find(version(connection).await?, connection).await }.boxed()
+    });
+    installed.await.flatten().map_err(|error| failed(CHECK.to_owned(), error))
+}
+
+fn accept(operation: &'static str, installed: sqlx::Result<Installed>) -> Result<Schema, Error> {
+    let installed = installed.map_err(|error| failed(operation.to_owned(), error))?;
+    match installed.version {
         version if version > known() => Err(Error::new(ErrorKind::Version, operation)),
         version if version < known() => {
             Err(Error::new(ErrorKind::NotFound, operation).with_hint(MIGRATE_HINT))
         }
-        _ => Ok(()),
+        _ => Ok(installed.schema),
     }
 }
 

@@ -8,6 +8,7 @@
     allow(unreachable_pub, reason = "only `backend` exports this function")
 )]
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use sqlx::{ConnectOptions, Connection, Pool};
@@ -45,12 +46,12 @@ pub async fn within_or_cancel<DB: Database, T>(
 /// Opens its own connection, because those of the pool may all wait.
 async fn cancel<DB: Database>(
     pool: Pool<DB>,
-    sql: &'static str,
+    sql: Cow<'static, str>,
     age: Duration,
 ) -> sqlx::Result<()> {
     let options = pool.connect_options();
     let mut connection = options.connect().await?;
-    let params = [Param::Text(Some(sql)), Param::Int(age.as_millis().try_into().ok())];
+    let params = [Param::Text(Some(&sql)), Param::Int(age.as_millis().try_into().ok())];
     DB::execute(&mut connection, CANCEL, &params).await?;
     connection.close().await
 }

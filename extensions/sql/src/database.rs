@@ -119,7 +119,7 @@ macro_rules! driver {
                     params: &'a [Param<'a>],
                 ) -> BoxFuture<'a, sqlx::Result<Vec<Self::Row>>> {
                     Box::pin(async move {
-                        let _running = Running(sql);
+                        let _running = Running(sql.into());
                         query(sql, params).fetch_all(connection).await
                     })
                 }
@@ -130,7 +130,7 @@ macro_rules! driver {
                     params: &'a [Param<'a>],
                 ) -> BoxFuture<'a, sqlx::Result<u64>> {
                     Box::pin(async move {
-                        let _running = Running(sql);
+                        let _running = Running(sql.into());
                         Ok(query(sql, params).execute(connection).await?.rows_affected())
                     })
                 }

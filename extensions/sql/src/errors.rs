@@ -152,7 +152,7 @@ fn of_sqlstate(code: &str, error: &dyn DatabaseError) -> ErrorKind {
         (_, "58P01" | "58P02" | "58P03") => ErrorKind::Config,
         ("08" | "53" | "57" | "58" | "F0", _) => ErrorKind::Unavailable,
         ("28", _) | (_, "42501") => ErrorKind::Denied,
-        (_, "42P01" | "42703" | "42883") => ErrorKind::NotFound,
+        (_, "3F000" | "42P01" | "42703" | "42883") => ErrorKind::NotFound,
         ("54", _) => ErrorKind::TooLarge,
         (_, "XX001" | "XX002") => ErrorKind::Corrupt,
         // A server that accepts no connections to the database for now, or a proxy that has lost its server.

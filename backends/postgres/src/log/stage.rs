@@ -30,7 +30,8 @@ pub(crate) async fn stage(
         }
     }
     let statement = statement(info.uuid, &records);
-    let (mut insert, started) = (pin!(statement.fetch(connection, false)), Instant::now());
+    let insert = statement.fetch(connection, shared.db.schema().clone(), false);
+    let (mut insert, started) = (pin!(insert), Instant::now());
     // The transaction is the application's, so a wait is reported but not ended.
     loop {
         if let Some(result) = timeout(WARN_EVERY, &mut insert).await {

@@ -188,7 +188,7 @@ async fn a_read_can_be_retried_if_its_statements_reach_both_servers_of_a_failove
     };
     let end = read(Offset::ZERO).await.unwrap()[0].next;
     // The connection that waits for records stays with the old primary.
-    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT * FROM procession_log_changed%'";
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT * FROM %procession_log_changed%'";
     eventually("it has connected", async || number(&pool, waiting).await == 1).await;
 
     *next.lock().unwrap() = vec![url.clone(), server.url.clone(), url.clone()];

@@ -26,7 +26,7 @@ async fn a_statement_that_was_given_up_is_cancelled_and_that_of_the_application_
         until_waiting(&db.pool, 1).await;
         let ours = on_connection(&db.pool, Duration::from_secs(3), |connection| {
             async move {
-                let _running = Running(OURS);
+                let _running = Running(OURS.into());
                 sqlx::query(OURS).execute(connection).await
             }
             .boxed()

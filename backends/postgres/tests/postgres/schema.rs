@@ -1,8 +1,9 @@
 //! Migrations, schemas and roles.
 
-use procession_core::{ErrorKind, Record};
+use procession_core::{ErrorKind, Failure, Record, Turn};
 use procession_postgres::{PostgresLog, migrate, migrations};
 use sqlx::PgPool;
+use sqlx::postgres::PgPoolOptions;
 
 use crate::support::{Seen, commit, database, eventually, execute, number, numbered, payloads};
 
@@ -32,9 +33,37 @@ async fn each_schema_has_its_own_logs() {
     let tenant = PostgresLog::open(&pool, "orders").await.unwrap();
     commit(&pool, &tenant, vec![Record::new("a", "tenant")]).await;
     commit(&db.pool, &public, vec![Record::new("a", "public")]).await;
-    let wrong = public.send_in(&mut pool.acquire().await.unwrap(), Record::new("a", "")).await;
-    assert_eq!(wrong.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!([payloads(&tenant).await, payloads(&public).await], [["tenant"], ["public"]]);
+    commit(&pool, &public, vec![Record::new("a", "from the tenant")]).await;
+    assert_eq!(payloads(&tenant).await, ["tenant"]);
+    assert_eq!(payloads(&public).await, ["public", "from the tenant"]);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_log_keeps_its_schema_when_a_pooled_connection_keeps_another_search_path() {
+    let db = database().await;
+    execute(&db.pool, "CREATE SCHEMA acme").await;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&db.url).await.unwrap();
+    let log = PostgresLog::open(&pool, "orders").await.unwrap();
+    execute(&pool, "SET search_path = acme, public").await;
+    let builder = log.subscribe_for_production("billing").await.unwrap();
+    let tables = "SELECT count(*) FROM pg_class WHERE relnamespace = 'acme'::regnamespace";
+    assert_eq!(number(&db.pool, tables).await, 0);
+
+    // The tenant's own log has the same name and number.
+    let tenant = PostgresLog::open(&pool, "orders").await.unwrap();
+    let seen = Seen::default();
+    seen.consume(&tenant);
+    commit(&pool, &log, vec![Record::new("a", "good")]).await;
+    log.producer().send(Record::new("b", "bad")).await.unwrap();
+    let run = builder.until_end().run(async |turn: Turn| match turn.payload() {
+        b"bad" => Err(Failure::permanent("bad")),
+        _ => Ok(()),
+    });
+    let summary = run.await.unwrap();
+    assert_eq!((summary.records_done, summary.records_parked), (1, 1));
+    commit(&pool, &tenant, numbered(0..10)).await;
+    seen.expect(0..10).await;
 }
 
 #[tokio::test]
