@@ -116,6 +116,21 @@ async fn sends_at_commit_follow_savepoints_and_commit_order_and_need_no_enabled_
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
+async fn the_guides_trigger_keeps_the_records_of_a_row_under_one_key() {
+    let (db, [trigger]) = (database().await, guide("Send from a trigger"));
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let table = format!("CREATE TABLE orders (id INT, customer INT, state TEXT); {trigger}");
+    execute(&db.pool, &table).await;
+    execute(&db.pool, "INSERT INTO orders VALUES (7, 1, 'placed')").await;
+    refusal(&db.pool, "UPDATE orders SET customer = 2, state = 'paid'").await;
+    execute(&db.pool, "UPDATE orders SET state = 'paid'; DELETE FROM orders").await;
+    let records = read_all(&log).await;
+    let keys = Vec::from_iter(records.iter().map(|(_, stored)| stored.key().unwrap().to_string()));
+    assert_eq!(keys, ["1"; 3]);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
 async fn the_guides_trigger_adds_no_deadlock_to_upserts() {
     let (db, [trigger]) = (database().await, guide("Send from a trigger"));
     let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
@@ -128,7 +143,7 @@ async fn the_guides_trigger_adds_no_deadlock_to_upserts() {
     let upsert = async |session| {
         for round in 0..40 {
             let sql = format!("INSERT INTO orders SELECT {session} * 1000 + {round} * 10 + n, random() * 30
-                FROM generate_series(1, 20) n ON CONFLICT (id) DO UPDATE SET customer = excluded.customer");
+                FROM generate_series(1, 20) n ON CONFLICT (id) DO UPDATE SET customer = orders.customer");
             execute(&db.pool, &sql).await;
         }
     };
