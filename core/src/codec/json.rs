@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use super::Codec;
+use super::json_numbers::keep_numbers;
 use crate::failure::BoxError;
 use crate::{Error, ErrorKind};
 
@@ -60,8 +61,8 @@ pub struct Json<T> {
     value: PhantomData<fn() -> T>,
 }
 
-/// Converts a value to the next schema version.
-type Upgrade = dyn Fn(Value) -> Result<Value, BoxError> + Send + Sync;
+/// Converts a JSON text to the next schema version.
+type Upgrade = dyn Fn(&str) -> Result<String, BoxError> + Send + Sync;
 
 impl<T> Json<T> {
     /// Creates a codec for schema version 1, which is also the version of records without the
@@ -97,6 +98,9 @@ impl<T> Json<T> {
     /// A step takes and returns any serde types: a [`Value`], or structs that describe the two
     /// versions. If it fails, the record counts as corrupt and is not retried.
     ///
+    /// A number that the step passes on keeps all its digits, also if a `Value` or an `f64` cannot hold them. To find
+    /// such numbers in the result, the step is called a second time with slightly different ones.
+    ///
     /// # Panics
     /// If `from` is not below the codec's version, or already has a step.
     #[must_use]
@@ -111,13 +115,13 @@ impl<T> Json<T> {
             from < version,
             "cannot upgrade from schema version {from}: the codec has version {version}"
         );
-        let step = move |old| Ok(serde_json::to_value(step(serde_json::from_value(old)?)?)?);
+        let step = move |old: &str| Ok(serde_json::to_string(&step(serde_json::from_str(old)?)?)?);
         let before = self.upgrades.insert(from, Arc::new(step));
         assert!(before.is_none(), "duplicate upgrade from schema version {from}");
         self
     }
 
-    fn apply_upgrades(&self, mut value: Value, written: u32) -> Result<Value, BoxError> {
+    fn apply_upgrades(&self, mut json: String, written: u32) -> Result<String, BoxError> {
         for from in written..self.version {
             let Some(step) = self.upgrades.get(&from) else {
                 return Err(format!(
@@ -125,14 +129,14 @@ impl<T> Json<T> {
                 )
                 .into());
             };
-            value = step(value).map_err(|cause| {
+            json = keep_numbers(&json, &**step).map_err(|cause| {
                 let operation = format!("upgrade from schema version {from}");
                 Error::new(ErrorKind::Corrupt, operation)
                     .with_hint("the upgrade step rejected the payload")
                     .caused_by(cause)
             })?;
         }
-        Ok(value)
+        Ok(json)
     }
 }
 
@@ -159,9 +163,11 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
         if version == self.version {
             return Ok(serde_json::from_slice(payload)?);
         }
-        let old: Value = serde_json::from_slice(payload)?;
-        let value = if old.is_null() { old } else { self.apply_upgrades(old, version)? };
-        Ok(serde_json::from_value(value)?)
+        if serde_json::from_slice::<Option<IgnoredAny>>(payload)?.is_none() {
+            return Ok(serde_json::from_value(Value::Null)?);
+        }
+        let json = self.apply_upgrades(str::from_utf8(payload)?.to_owned(), version)?;
+        Ok(serde_json::from_str(&json)?)
     }
 }
 

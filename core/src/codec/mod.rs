@@ -2,6 +2,8 @@
 
 #[cfg(feature = "json")]
 mod json;
+#[cfg(feature = "json")]
+mod json_numbers;
 mod typed;
 
 #[cfg(feature = "json")]
