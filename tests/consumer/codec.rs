@@ -17,7 +17,9 @@ use procession::{
 use procession_core::Json;
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::support::Virtual;
@@ -328,6 +330,51 @@ fn a_payload_of_an_older_version_is_upgraded_step_by_step() {
     ];
     for record in old {
         assert_eq!(record.decode(&codec).unwrap(), Order { number: 7 }, "{record:?}");
+    }
+}
+
+/// The text that reaches the codec's type after a step.
+fn upgraded<A: DeserializeOwned, B: Serialize>(
+    payload: &'static str,
+    step: impl Fn(A) -> B + Send + Sync + 'static,
+) -> Result<String, Error> {
+    let codec = Json::<Box<RawValue>>::version(2).upgrade(1, move |old| Ok(step(old)));
+    written_by("1", payload).decode(&codec).map(|json| json.get().to_owned())
+}
+
+#[test]
+fn an_upgrade_keeps_the_digits_of_the_numbers_that_it_passes_on() {
+    let payload = r#"{"a":1234567.123456789012345,"b":[1.10,1.1,-0,1e3,1.000000000000000001],"c":"1.10\\\" 2.50"}"#;
+    let added = upgraded(payload, |mut old: Value| {
+        old["rate"] = json!(1.0);
+        old
+    });
+    assert_eq!(added.unwrap(), payload.replace('}', r#","rate":1.0}"#));
+
+    // Both round to one `f64`.
+    let ids = "[100000000000000000000001,100000000000000000000002]";
+    let moved = upgraded(ids, |old: Value| json!({ "ids": [old[1], old[0]] }));
+    assert_eq!(moved.unwrap(), r#"{"ids":[100000000000000000000002,100000000000000000000001]}"#);
+    assert_eq!(upgraded(ids, |old: Vec<u128>| old).unwrap(), ids);
+
+    let computed = upgraded("[1.10,2.50]", |old: [f64; 2]| [old[0], old[1] * 2.0]);
+    assert_eq!(computed.unwrap(), "[1.10,5.0]");
+    let mixed = "[200000000000000000000001,0.1234567890123456789012]";
+    assert_eq!(upgraded(mixed, |old: (u128, Value)| old).unwrap(), mixed);
+    let unclear = "[200000000000000000000001,[0.1000000000000000000001,0.1000000000000000000002]]";
+    assert_eq!(upgraded(unclear, |old: (u128, Value)| old).unwrap_err().kind(), ErrorKind::Corrupt);
+}
+
+#[test]
+fn debug_output_has_neither_a_payload_nor_the_value_of_a_header() {
+    let turn = Turn::from(Record::new("a", "secret").with_header("authorization", "secret"));
+    let bytes = format!("{:?}", b"secret");
+    for text in [format!("{turn:?}"), format!("{:?}", turn.headers().iter())] {
+        assert!(
+            !text.contains("secret") && !text.contains(bytes.trim_matches(['[', ']'])),
+            "{text}"
+        );
+        assert!(text.contains(r#""authorization": 6 bytes"#), "{text}");
     }
 }
 

@@ -295,11 +295,10 @@ impl Headers {
     }
 }
 
+/// Shows the names and the lengths of the values, which may be credentials.
 impl fmt::Debug for Headers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map()
-            .entries(self.iter().map(|(name, value)| (name, value.map(String::from_utf8_lossy))))
-            .finish()
+        self.iter().fmt(f)
     }
 }
 
@@ -313,9 +312,22 @@ impl<'a> IntoIterator for &'a Headers {
 }
 
 /// Iterator over [`Headers`]: name and optional value.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct HeadersIter<'a> {
     rest: &'a [u8],
+}
+
+impl fmt::Debug for HeadersIter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut map = f.debug_map();
+        for (name, value) in self.clone() {
+            match value {
+                Some(value) => map.entry(&name, &format_args!("{} bytes", value.len())),
+                None => map.entry(&name, &format_args!("None")),
+            };
+        }
+        map.finish()
+    }
 }
 
 impl<'a> Iterator for HeadersIter<'a> {

@@ -1,18 +1,26 @@
 //! One row of either format.
 
+use std::fmt;
 use std::sync::Arc;
 
 use crate::names;
 
 /// A CSV row or a line of JSON.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Row {
     line: u64,
     fields: Vec<String>,
     content: Content,
 }
 
-#[derive(Clone, Debug)]
+/// Leaves out the values, which become a payload.
+impl fmt::Debug for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Row").field("line", &self.line).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
 pub(crate) enum Content {
     Csv { names: Arc<[String]>, values: Vec<String> },
     Json(String),
