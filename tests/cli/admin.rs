@@ -100,9 +100,10 @@ fn warnings_that_only_tracing_reports_are_printed_and_the_others_only_once() {
     let dir = folder_with_log();
     let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
     command.args(["consume", "log", "--subscription", "s", "--exec", "exit 65"]);
-    let output = command.current_dir(dir.path()).output().unwrap();
+    fs::write(dir.path().join("stop.toml"), "on_exhausted = 'stop'").unwrap();
+    let output = command.arg("--config=stop.toml").current_dir(dir.path()).output().unwrap();
     let message = String::from_utf8(output.stderr).unwrap();
-    assert!(message.contains("pass --park") && message.contains("`on_exhausted`"), "{message}");
+    assert!(message.contains("`on_exhausted`"), "{message}");
 
     let run = |options: &[&str]| {
         let output = consume(dir.path(), "127.0.0.1:0 --until-end").args(options).output().unwrap();

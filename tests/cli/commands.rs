@@ -47,7 +47,9 @@ fn a_command_that_times_out_is_terminated_and_has_failed() {
     // The command does not read this payload, which is larger than a pipe's buffer.
     folder.send("log", &[("a", &"x".repeat(100_000))]);
     let script = "trap 'echo terminated; exit 0' TERM; sleep 60 & wait";
-    let ended = folder.run(&format!("{TO_END} --attempts 2 --timeout 2s --exec {script}"));
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    let ended = folder
+        .run(&format!("{TO_END} --config stop.toml --attempts 2 --timeout 2s --exec {script}"));
     ended.fails(&["key a, offset 0:0", "after 2 attempts", "--timeout"]);
     assert_eq!(ended.out, "terminated\nterminated\n");
 }
@@ -57,7 +59,9 @@ fn a_command_that_ignores_sigterm_is_killed() {
     let folder = Folder::new();
     folder.send("log", &[("a", "1")]);
     let script = "trap '' TERM; timeout 60 sh -c \"trap '' TERM; sleep 30; echo child\"; echo late";
-    let ended = folder.run(&format!("{TO_END} --attempts 1 --timeout 1 --exec {script}"));
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    let ended = folder
+        .run(&format!("{TO_END} --config stop.toml --attempts 1 --timeout 1 --exec {script}"));
     ended.fails(&["--timeout"]);
     assert_eq!(ended.out, "");
 }
@@ -100,7 +104,7 @@ fn a_command_that_outlasts_the_drain_is_terminated_and_runs_again() {
 fn parked_records_whose_log_is_gone_can_be_abandoned() {
     let folder = Folder::new();
     folder.send("log", &[("a", "1")]);
-    folder.ok(&format!("{TO_END} --park parked --exec exit 65"));
+    folder.run(&format!("{TO_END} --park parked --exec exit 65")).set_aside();
     folder.send("log", &[("a", "2")]);
     folder.run(TO_END).fails(&["run once with --abandon-letters"]);
     assert_eq!(folder.ok(&format!("{TO_END} --abandon-letters")), "0:1\ta\t2\n");

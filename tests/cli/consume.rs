@@ -37,9 +37,10 @@ fn keys_reach_the_command_only_through_its_environment() {
 fn the_exit_code_is_the_verdict() {
     let folder = Folder::new();
     folder.send("log", &[("a\u{1b}", "1"), ("a\u{1b}", "2")]);
-    let run = |rest: &str| folder.run(&format!("{TO_END} {rest}"));
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    let run = |rest: &str| folder.run(&format!("{TO_END} --config stop.toml {rest}"));
     let stopped = run("--exec cat; exit 65");
-    stopped.fails(&["offset 0", "65", "pass --park"]);
+    stopped.fails(&["offset 0", "65"]);
     assert!(stopped.out == "1" && !stopped.err.contains('\u{1b}'), "{stopped:?}");
     let exhausted = run("--attempts 2 --exec cat; exit 1");
     exhausted.fails(&["after 2 attempts"]);
@@ -58,7 +59,7 @@ fn a_failed_key_is_parked_and_redriven_in_order() {
     }
     let first = folder.run(&format!("{TO_END} --park parked --exec grep -v 1 || exit 65"));
     assert!(first.err.contains("records parked: 2"), "{first:?}");
-    assert_eq!(first.ok(), "2\n");
+    assert_eq!(first.set_aside(), "2\n");
     assert_eq!(folder.run("parked redrive --log parked a --json").json()[0]["records"], 2);
     assert_eq!(folder.run(&format!("{TO_END} --park parked --json")).column("payload"), ["1", "3"]);
 }

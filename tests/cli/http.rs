@@ -3,6 +3,7 @@
 mod batches;
 mod config;
 mod cut_off;
+mod defaults;
 mod handovers;
 mod open_files;
 mod options;
@@ -20,6 +21,8 @@ use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+#[cfg(any(feature = "kafka", feature = "postgres"))]
+pub(crate) use self::defaults::check_default_policy;
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 pub(crate) use self::outside::check_actions_from_outside;
 use self::server::Server;

@@ -106,7 +106,7 @@ fn the_file_of_one_environment_parks_beside_the_source_of_another() {
         folder.send(&format!("{environment}/orders"), &[("a", "bad")]);
     }
     folder.write("c.toml", folder.ok("init staging/orders --subscription billing"));
-    folder.ok("consume production/orders --subscription billing --config c.toml --until-end --exec exit 65");
+    folder.run("consume production/orders --subscription billing --config c.toml --until-end --exec exit 65").set_aside();
     assert!(folder.ok("parked list --log production/billing-parked").contains("billing"));
     folder.run("parked list --log staging/billing-parked").fails(&["no parked"]);
     assert!(!folder.path("production/billing-controls").exists());

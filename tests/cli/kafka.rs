@@ -43,6 +43,18 @@ fn a_silent_broker_and_bad_properties_are_reported() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_handler_without_a_policy_gets_the_topics_of_the_production_call() {
+    let at = |topic: &str| format!("kafka://{}/{topic}", variable("PROCESSION_KAFKA"));
+    for options in ["", ".* --pattern"] {
+        // The pattern matches the subscription's own topics too.
+        let name = topic("cli-default");
+        let (log, park) = (at(&name), at(&format!("{name}-parked")));
+        crate::http::check_default_policy(&format!("{log}{options}"), &log, &name, &park);
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_is_filled_printed_consumed_and_redriven() {
     let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
     let [log, park] =
@@ -60,7 +72,7 @@ fn a_topic_is_filled_printed_consumed_and_redriven() {
     let of = format!("--subscription {} --park {park}", fastrand::u64(..));
     let consume = format!("consume {log} {of} --until-end");
     let first = folder.run(&format!("{consume} --exec grep -v 1 || exit 65"));
-    assert_eq!(first.ok(), "{\"k\":\"b\",\"n\":\"2\"}\n");
+    assert_eq!(first.set_aside(), "{\"k\":\"b\",\"n\":\"2\"}\n");
     assert_eq!(folder.run(&format!("parked list --log {park} --json")).column("group"), ["a"]);
     let explain = format!("explain {log} a {of}");
     assert!(folder.ok(&explain).contains("then run: procession parked redrive"));

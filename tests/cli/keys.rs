@@ -40,7 +40,8 @@ fn a_key_is_printed_explained_and_redriven_by_its_name() {
         }
         drop(folder.open("parked"));
         let quoted = format!("key \"{name}\"");
-        run(&format!("{CONSUME} --exec grep -q 2 || exit 65")).fails(&[&quoted]);
+        folder.write("stop.toml", "on_exhausted = 'stop'");
+        run(&format!("{CONSUME} --config stop.toml --exec grep -q 2 || exit 65")).fails(&[&quoted]);
         assert_eq!(run(&format!("explain log -- {name}")).column("state"), ["unfinished"]);
         let parked = run(&format!("{CONSUME} --park parked --exec grep -q 2 || exit 65"));
         assert!(parked.err.contains(&quoted), "{parked:?}");
@@ -84,7 +85,10 @@ fn an_ordering_key_keeps_the_order_across_a_change_of_the_key_schema() {
     );
     folder.write("c.toml", "ordering_key = 'json:/payload'");
     let consume = format!("{CONSUME} --config c.toml --park parked");
-    assert_eq!(folder.ok(&format!("{consume} --exec grep -v bad || exit 65")), "other\n");
+    assert_eq!(
+        folder.run(&format!("{consume} --exec grep -v bad || exit 65")).set_aside(),
+        "other\n"
+    );
     folder.refuses(&format!("{consume} --key-format long"), 1, "text already");
     folder.ok("parked redrive --log parked 42");
     assert_eq!(folder.run(&format!("{consume} --json")).column("payload"), ["bad", "later"]);
@@ -96,7 +100,7 @@ fn the_key_can_come_from_the_payload_and_a_tombstone_then_stops_the_consumer() {
     folder.append("log", [r#"{"id":1,"bad":1}"#, r#"{"id":2}"#, r#"{"id":1}"#].map(keyless));
     folder.write("c.toml", "ordering_payload = '/id'");
     let consume = format!("{CONSUME} --config c.toml --park parked --exec grep -v bad || exit 65");
-    assert_eq!(folder.ok(&consume), "{\"id\":2}\n");
+    assert_eq!(folder.run(&consume).set_aside(), "{\"id\":2}\n");
     assert_eq!(folder.fields("parked list --log parked", "key letters"), json!(["1", 2]));
 
     let tombstone = || folder.append("log", [Record::new("k", "").with_payload(None)]);
@@ -112,7 +116,7 @@ fn the_key_can_come_from_the_payload_and_a_tombstone_then_stops_the_consumer() {
     assert_eq!(folder.ok(&consume), "{\"id\":3}\n");
     tombstone();
     folder.write("c.toml", "ordering_payload = '/id'\nabsent_key = 'fail'");
-    folder.ok(&consume);
+    folder.run(&consume).set_aside();
     assert_eq!(folder.fields("dead list --log parked", "offset"), json!([5]));
 }
 

@@ -30,7 +30,7 @@ fn every_command_takes_a_url_and_none_prints_its_password() {
     sent.ok();
     assert_eq!(ok(format!("cat {log} --json")).lines().count(), 3);
     let consume = format!("consume {log} --subscription s --until-end --park {park}");
-    ok(format!("{consume} --exec if grep -q bad; then exit 65; fi"));
+    folder.run(&format!("{consume} --exec if grep -q bad; then exit 65; fi")).set_aside();
     let status = format!("status {log} --subscription s");
     assert_eq!(folder.fields(&status, "lag has_parked_groups"), json!([0, true]));
     assert!(ok(format!("explain {log} a --subscription s --park {park}")).contains("redrive"));
@@ -75,4 +75,13 @@ fn a_pause_of_a_sidecar_outside_its_subscription_has_the_right_exit_code() {
     let server = std::env::var("PROCESSION_POSTGRES").unwrap();
     let log = format!("{server}?log=outside-{}", fastrand::u64(..));
     crate::http::check_actions_from_outside(&Folder::new(), &log);
+}
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn a_handler_without_a_policy_gets_the_park_log_of_the_production_call() {
+    let server = std::env::var("PROCESSION_POSTGRES").unwrap();
+    let name = format!("default-{}", fastrand::u64(..));
+    let (log, park) = (format!("{server}?log={name}"), format!("{server}?log={name}-parked"));
+    crate::http::check_default_policy(&log, &log, &name, &park);
 }

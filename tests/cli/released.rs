@@ -111,7 +111,7 @@ fn check(folder: &Folder, config: &str, log: &str, park: &str) {
     folder.pipe(rows, &format!("send {log} --key k")).ok();
     let consume =
         format!("consume {log} --subscription {key} --config procession.toml --until-end");
-    let handled = folder.ok(&format!("{consume} --exec grep -v bad || exit 65"));
+    let handled = folder.run(&format!("{consume} --exec grep -v bad || exit 65")).set_aside();
     assert_eq!(handled, "{\"k\":\"other\",\"step\":\"free\"}\n");
     folder.ok(&format!("parked redrive --log {park} {key}"));
     let redriven = ["bad", "later"].map(|step| format!(r#"{{"k":"{key}","step":"{step}"}}"#));

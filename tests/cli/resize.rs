@@ -48,7 +48,7 @@ fn a_topic_grows_only_when_its_subscriptions_are_drained() {
     let resize = format!("resize {log} --partitions 3");
     folder.pipe("k\na\n", &format!("send {log} --key k")).ok();
     folder.run(&format!("{resize} --subscription {name}")).fails(&["has no committed offsets"]);
-    folder.run(&format!("{consume} --exec exit 65")).ok();
+    folder.run(&format!("{consume} --exec exit 65")).set_aside();
     folder
         .run(&format!("{resize} --subscription {name}"))
         .fails(&["has parked keys in partition 0"]);

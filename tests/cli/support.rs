@@ -195,6 +195,13 @@ impl Ended {
         self.out
     }
 
+    /// The output of a `consume --until-end` that has parked a record or stored a dead letter.
+    #[track_caller]
+    pub(crate) fn set_aside(self) -> String {
+        assert_eq!(self.code, Some(3), "{self:?}");
+        self.out
+    }
+
     #[track_caller]
     pub(crate) fn json(self) -> Vec<Value> {
         self.ok().lines().map(|line| serde_json::from_str(line).unwrap()).collect()

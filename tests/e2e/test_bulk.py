@@ -109,7 +109,7 @@ class Check:
             # One that was just restarted may not handle the signal yet.
             assert member.stop(signal.SIGINT) in (0, -signal.SIGINT if kills else 0), "expected a clean shutdown"
         assert kills or len(self.effects()) < len(self.good), "expected the shutdowns to come before the end"
-        assert self.member("--until-end").wait() == 0, "expected the subscription to reach the end"
+        assert self.member("--until-end").wait() in (0, 3), "expected the subscription to reach the end"
 
     def judge(self, kills: int) -> None:
         run, effects = self.run, self.effects()

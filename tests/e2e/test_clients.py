@@ -113,9 +113,10 @@ def test_a_confluent_group_is_taken_over_and_given_back(run: Run) -> None:
     accepted = run.serve(lambda it: 204 if handled.write(it.body) else 500)
     producer, old = confluent("produce"), confluent("consume")
     wait_until(lambda: len(old.lines()) > 50, "the old consumer to run")
-    refused = run.consumer(log, topic)
+    (run.folder / "beside.toml").write_text('on_exhausted = "block"')
+    refused = run.consumer(log, topic, "--config=beside.toml")
     assert refused.wait() == 1 and "-X partition.assignment.strategy" in refused.errors(), "expected a remedy"
-    sidecar = run.consumer(log, topic, "-X", "partition.assignment.strategy=range")
+    sidecar = run.consumer(log, topic, "--config=beside.toml", "-X", "partition.assignment.strategy=range")
     wait_until(lambda: len(accepted) > 50, "the sidecar to share the group")
     assert old.stop() == 0, "expected the old consumer to stop"
     wait_until(lambda: len({it.key for it in accepted}) == 30, "the sidecar to have all keys")

@@ -207,7 +207,7 @@ def test_init_and_consume_adapt_once_the_retention_is_accepted(run, hosted):
     (run.folder / "c.toml").write_text(re.sub(r"park_retention.*", "", config))
     assert f"retention.ms={WEEK_MS}, but needs -1; if the brokers" in hosted.cli(*consume, code=1).errors()
     (run.folder / "c.toml").write_text(config)
-    hosted.cli(*consume)
+    hosted.cli(*consume, code=3)
     assert "1 record" in hosted.letters("show", "a").text()
 
 

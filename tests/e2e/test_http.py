@@ -111,7 +111,7 @@ def test_the_receivers_of_the_guide_get_each_record(run: Run) -> None:
     rows = "".join(f"{order},placed\n" for order in range(100, 400))
     run.cli("send", "orders", "--key", "order", given=f"order,step\n{rows}19,\n")
     large = run.consumer("orders", "express", "--until-end", "--http-batch", "300", "--park", "parked")
-    assert large.wait() == 0 and "records parked: 1;" in large.errors(), (
+    assert large.wait() == 3 and "records parked: 1;" in large.errors(), (
         "expected the order without a step to be parked"
     )
     assert "smaller parts" not in large.errors(), "expected full batches to fit the default limit of Express"
@@ -223,8 +223,8 @@ def test_kills_lose_and_reorder_nothing(run: Run, backend: str, kills: int, rng:
     """The permit events go through the Python receiver, while it and two consumers are killed and restarted."""
     log, events = run.new_log(backend), permit_events()
     run.cli("send", log, "--file", str(PERMITS), "--key", "case")
-    # The rate keeps the consumers from finishing between two kills. Under the default policy, a failed record ends one.
-    (run.folder / "kills.toml").write_text("turns_per_second = 1000\n")
+    # The rate keeps the consumers from finishing between two kills. A record that exhausts its retries ends one.
+    (run.folder / "kills.toml").write_text('turns_per_second = 1000\non_exhausted = "stop"\nretry_attempts = 8\n')
     options = ["--config", "kills.toml", "-X", "session.timeout.ms=4000", "-X", "heartbeat.interval.ms=500"]
     name = unique("archive-")
     receiver = run.python_receiver()

@@ -529,7 +529,7 @@ def send_keys(run: Run, prefix: str, keys: int, code: int) -> None:
 def test_retrying_keys_are_counted_with_their_error(run: Run, browser: Browser) -> None:
     send_keys(run, "healthy", 24, 0)
     send_keys(run, "failing", 12, 75)
-    consume_with_page(run, browser, 'retry_for = "1h"', "exit $(tr -dc 0-9)")
+    consume_with_page(run, browser, 'retry_for = "1h"\ncircuit_breaker = false', "exit $(tr -dc 0-9)")
     browser.wait_for_text("//*[@id='tiles']/div[small='Stuck keys']", "Stuck keys120 parked, 0 blocked, 12 retrying")
     browser.wait_for_text("//*[@id='retrying']", "Retrying 12 keys. The error of 10 of the last 10: ")
     assert "75" in browser.text("//*[@id='retrying']")
@@ -539,7 +539,7 @@ def test_retrying_keys_are_counted_with_their_error(run: Run, browser: Browser) 
 
 def test_old_parked_keys_do_not_hide_the_newest_error(run: Run, browser: Browser) -> None:
     send_keys(run, "old", 50, 71)
-    consume_with_page(run, browser, "", "exit $(tr -dc 0-9)", "--park=parked", "--attempts=1")
+    consume_with_page(run, browser, "circuit_breaker = false", "exit $(tr -dc 0-9)", "--park=parked", "--attempts=1")
     browser.wait_for_text("//*[@id='tiles']", "50 parked")
     send_keys(run, "new", 20, 72)
     browser.wait_for_text("//*[@id='errors']/tbody/tr[1]/td[1]", "20")

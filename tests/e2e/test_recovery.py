@@ -44,7 +44,9 @@ class Shop:
     def deliver(self, *options: str, code: int = 0) -> str:
         """Pushes everything to the receiver, and returns the consumer's messages."""
         consumer = self.run.consumer(self.log, self.name, "--until-end", "--park", self.parked, *options)
-        return consumer.ended(code).errors()
+        consumer.wait()
+        # New records of a parked key are parked behind it.
+        return consumer.ended(code or (3 if "records parked: " in consumer.errors() else 0)).errors()
 
     def begin(self) -> None:
         """Delivers records of all keys, and then parks three of each bad one."""
@@ -52,7 +54,7 @@ class Shop:
         self.deliver()
         self.send(BAD, 3)
         failing = ["--exec", "false", "--attempts", "1", "--park", self.parked]
-        self.run.cli("consume", self.log, "--subscription", self.name, "--until-end", *failing)
+        self.run.cli("consume", self.log, "--subscription", self.name, "--until-end", *failing, code=3)
 
     def redrive(self, code: int = 0) -> str:
         return self.run.cli("parked", "redrive", "--log", self.parked, "--all", code=code).errors()

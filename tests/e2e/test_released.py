@@ -252,7 +252,10 @@ class Shared:
         wait_until(lambda: count() == records, f"{records} parked records")
 
     def cli(self, tool: Path, *arguments: str, given: str = "") -> str:
-        return self.run.start([str(tool / "procession"), *arguments], given).ended().output.read_text()
+        process = self.run.start([str(tool / "procession"), *arguments], given)
+        # Since version 0.2, a run to the end that parks a record has its own exit code.
+        has_parked = process.wait() == 3 and "--until-end" in arguments
+        return process.ended(3 if has_parked else 0).output.read_text()
 
 
 def migrations(database: str) -> list[Path]:

@@ -107,7 +107,7 @@ def test_the_table_is_exact_after_a_redrive(run: Run, rng: random.Random, form: 
     table.kill_while_writing()
     # The newest record of a parked key that has moved waits in the log, which the CLI reports with its exit code.
     last = table.consumer()
-    assert last.wait() == 0 or "parked records from before a resize" in last.errors(), (
+    assert last.wait() in (0, 3) or "parked records from before a resize" in last.errors(), (
         "expected the other keys to finish"
     )
     parked = table.parked()

@@ -1,13 +1,15 @@
 //! The error of a failed command.
 
 use std::fmt;
+use std::process::ExitCode;
 
 use procession::ErrorKind;
 
-/// A message for standard error. The process exits with code 1.
+/// A message for standard error, and the exit code.
 #[derive(Debug)]
 pub(crate) struct CliError {
     message: String,
+    code: ExitCode,
     /// That of the library's error, if the message is its text.
     #[cfg_attr(
         not(feature = "kafka"),
@@ -16,8 +18,17 @@ pub(crate) struct CliError {
     kind: Option<ErrorKind>,
 }
 
-#[cfg(feature = "kafka")]
 impl CliError {
+    /// A run has reached its end, but some records now wait for an operator. Running it again would not handle them.
+    pub(crate) fn set_aside(message: String) -> Self {
+        Self { code: ExitCode::from(3), ..message.into() }
+    }
+
+    pub(crate) const fn code(&self) -> ExitCode {
+        self.code
+    }
+
+    #[cfg(feature = "kafka")]
     pub(crate) fn is_denied(&self) -> bool {
         self.kind == Some(ErrorKind::Denied)
     }
@@ -31,7 +42,7 @@ impl fmt::Display for CliError {
 
 impl From<String> for CliError {
     fn from(message: String) -> Self {
-        Self { message, kind: None }
+        Self { message, code: ExitCode::FAILURE, kind: None }
     }
 }
 
@@ -43,6 +54,6 @@ impl From<&str> for CliError {
 
 impl From<procession::Error> for CliError {
     fn from(error: procession::Error) -> Self {
-        Self { message: error.to_string(), kind: Some(error.kind()) }
+        Self { kind: Some(error.kind()), ..error.to_string().into() }
     }
 }

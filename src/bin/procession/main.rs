@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let message = args::hide_passwords(error.to_string());
             output::messages::print(tracing::Level::ERROR, &message, serde_json::Map::new());
-            ExitCode::FAILURE
+            error.code()
         }
     }
 }

@@ -89,7 +89,7 @@ fn an_event_has_the_attributes_of_a_single_request_and_any_payload() {
             Record::new("long", "").with_header("big", "x".repeat(9000)),
         ],
     );
-    to_end(&folder, &server, BATCH).ok();
+    to_end(&folder, &server, BATCH).set_aside();
     assert_eq!(parked_keys(&folder), ["long"]);
     assert!(server.bodies().concat().contains(exact));
     let all = Vec::from_iter(server.requests().iter().flat_map(events));
@@ -104,10 +104,8 @@ fn an_event_has_the_attributes_of_a_single_request_and_any_payload() {
     assert_eq!((of("gone").get("data"), of("gone").get("data_base64")), (None, None));
 
     let single = Server::start(|_| status(204));
-    folder.ok(&format!(
-        "consume log --subscription t --until-end --park other --http {}",
-        single.url()
-    ));
+    let words = "consume log --subscription t --until-end --park other --http";
+    folder.run(&format!("{words} {}", single.url())).set_aside();
     for (name, value) in &single.requests().iter().find(|it| it.key() == "gone").unwrap().headers {
         if let Some(name) = name.strip_prefix("ce-") {
             let batched = of("gone")[name].as_str().unwrap();
@@ -129,7 +127,7 @@ fn statuses_apply_to_each_record_and_an_omitted_one_is_retried_alone() {
     };
     let (folder, server) =
         (filled(10, 1), Server::start(move |it| reply(207, "", &statuses(it, codes))));
-    to_end(&folder, &server, &format!("{BATCH} --attempts 2")).ok();
+    to_end(&folder, &server, &format!("{BATCH} --attempts 2")).set_aside();
     assert_eq!(parked_keys(&folder), ["k1", "k2", "k3"]);
     assert_eq!(["k0", "k1", "k2"].map(|key| times_sent(&server, key)), [1, 1, 2]);
     assert_eq!(events(server.requests().last().unwrap()).len(), 1);
@@ -204,7 +202,7 @@ fn a_failed_batch_is_halved_with_new_tokens_and_ids_and_is_no_outage() {
         let ended =
             to_end(&folder, &server, &format!("{BATCH} --attempts 1 --http-secret-file secret"));
         assert!(!ended.err.contains("circuit breaker"), "{ended:?}");
-        ended.ok();
+        ended.set_aside();
         assert_eq!(parked_keys(&folder), ["k7"]);
         let (mut tokens, mut ids) = (HashMap::new(), HashSet::new());
         for request in server.requests() {
@@ -278,7 +276,7 @@ fn an_endpoint_for_single_events_has_ten_keys_parked_and_not_all() {
     assert!(!sidecar.is("ready"));
     sidecar.stop();
     assert!(parked_keys(&folder).len() <= 10);
-    to_end(&folder, &server, BATCH).ok();
+    to_end(&folder, &server, BATCH).set_aside();
     assert_eq!(parked_keys(&folder).len(), 100);
 }
 

@@ -49,9 +49,9 @@ fn each_policy_can_be_named() {
         (r#""stop""#, 1, 1, None),
         (r#""block""#, 1, 1, None),
         (r#""skip""#, 0, 2, None),
-        (r#"{ park = "letters" }"#, 0, 1, Some(("parked", 2))),
-        (r#"{ cascade = "letters" }"#, 0, 1, Some(("dead", 2))),
-        (r#"{ dead_letter = "letters" }"#, 0, 2, Some(("dead", 1))),
+        (r#"{ park = "letters" }"#, 3, 1, Some(("parked", 2))),
+        (r#"{ cascade = "letters" }"#, 3, 1, Some(("dead", 2))),
+        (r#"{ dead_letter = "letters" }"#, 3, 2, Some(("dead", 1))),
     ] {
         let (folder, server) =
             (Folder::new(), Server::start(|it| status(it.text().parse().unwrap())));
@@ -76,7 +76,7 @@ fn permanent_failures_can_have_their_own_policy_and_options_override_the_file() 
     let config =
         "on_exhausted = \"skip\"\non_permanent = { dead_letter = \"dead\" }\nretry_for = \"1h\"";
     folder.write("c.toml", config);
-    to_end(&folder, &server, "--config c.toml --park parked --attempts 2").ok();
+    to_end(&folder, &server, "--config c.toml --park parked --attempts 2").set_aside();
     assert_eq!(folder.run("dead list --log dead --json").column("key"), ["a"]);
     assert_eq!((parked_keys(&folder), server.requests().len()), (vec!["b".to_owned()], 3));
 }
@@ -88,7 +88,7 @@ fn records_are_ordered_by_a_header_and_the_policy_applies_to_one_without_it() {
     let record = |key: &'static str| Record::new(key, key).with_header("account", "7");
     folder.append("log", [record("a"), record("b"), Record::new("c", "c")]);
     folder.write("c.toml", "ordering_header = \"account\"\non_exhausted = { park = \"parked\" }");
-    to_end(&folder, &server, "--config c.toml").ok();
+    to_end(&folder, &server, "--config c.toml").set_aside();
     assert_eq!(server.bodies(), ["a", "a", "b"]);
     let last = &server.requests()[2];
     assert_eq!((last.key(), last.header("record-procession-record-key")), ("7", "b"));
@@ -127,7 +127,7 @@ fn controls_are_read_from_the_log_that_the_file_names() {
 fn a_command_has_the_settings_of_the_file() {
     let folder = Folder::new();
     folder.send("log", &[("a", "1"), ("b", "2")]);
-    let config = "concurrency = 1\nturn_timeout = \"200ms\"\nretry_attempts = 1\nprogress_overflow = \"overflow\"";
+    let config = "concurrency = 1\nturn_timeout = \"200ms\"\nretry_attempts = 1\nprogress_overflow = \"overflow\"\non_exhausted = \"stop\"";
     folder.write("c.toml", config);
     folder
         .run(&format!("{EXEC} --exec sleep 60"))
@@ -137,16 +137,18 @@ fn a_command_has_the_settings_of_the_file() {
 
 #[test]
 fn with_the_breaker_an_outage_of_a_command_spends_no_attempts() {
-    for (config, option, code) in
-        [("", "", 1), ("", " --circuit-breaker", 0), ("circuit_breaker = true", "", 0)]
-    {
+    for (config, option, code) in [
+        ("", "", 0),
+        ("circuit_breaker = false", "", 3),
+        ("circuit_breaker = false", " --circuit-breaker", 0),
+    ] {
         let folder = Folder::new();
         folder.send("log", &[("a", "1")]);
         folder.write("c.toml", config);
         let script = "[ -e failed ] || { touch failed; exit 69; }";
         let ended = folder.run(&format!("{EXEC}{option} --attempts 1 --exec {script}"));
         assert_eq!(ended.code, Some(code), "{ended:?}");
-        assert_eq!(ended.err.contains("pass --circuit-breaker"), code == 1, "{ended:?}");
+        assert_eq!(ended.err.contains("pass --circuit-breaker"), code == 3, "{ended:?}");
     }
 }
 

@@ -238,7 +238,8 @@ fn repeated_timeouts_of_one_record_name_the_setting() {
         Server::start(|it| if it.key() == "a" { Reply::Raw(String::new()) } else { status(200) });
     let folder = Folder::new();
     folder.send("log", &[("a", "slow"), ("b", "quick")]);
-    let options = "--until-end --timeout 300ms --attempts 2";
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    let options = "--until-end --timeout 300ms --attempts 2 --config stop.toml";
     for words in [consume(&server, options), format!("{EXEC}2 {options} --exec {SCRIPT}")] {
         folder.run(&words).fails(&["if it needs more time, raise", "`turn_timeout`"]);
     }

@@ -61,7 +61,7 @@ fn headers_and_structured_events_get_one_warning_or_a_portable_form() {
     );
 
     folder.append("log", records.into_iter().chain([event("broken")]));
-    folder.write("c.toml", "portable_headers = true\nunwrap_events = true");
+    folder.write("c.toml", "portable_headers = true\nunwrap_events = true\non_exhausted = 'stop'");
     to_end(&folder, &server, "--config c.toml").fails(&["not a valid one"]);
     let [headers, json, binary, text] = &server.requests()[4..] else { panic!("four requests") };
     for name in ["record-event-type", "record-typeid", "record-app-tenant", "content-encoding"] {

@@ -88,7 +88,7 @@ fn describe(
     let options = format!(
         "--park parked --config c.toml --http-token-file token --http-secret-file secret {options}"
     );
-    to_end(&folder, server, &options).ok();
+    to_end(&folder, server, &options).set_aside();
     let mut redrive = folder.command("parked redrive --log parked");
     assert!(redrive.arg("acme/ü 7").output().unwrap().status.success());
     to_end(&folder, server, &options).ok();

@@ -118,7 +118,7 @@ fn awkward_keys_and_headers_are_encoded_or_refused_for_their_record_alone() {
         many,
     ];
     folder.append("log", keys.map(|key| Record::new(key.to_vec(), "")).into_iter().chain(others));
-    to_end(&folder, &server, "--park parked").ok();
+    to_end(&folder, &server, "--park parked").set_aside();
     let mut requests = server.requests();
     requests.sort_by_key(|it| it.header("ce-offset").to_owned());
     let sent: Vec<_> = requests.iter().map(|it| it.key()).collect();
@@ -139,8 +139,9 @@ fn every_repeat_has_the_same_id_and_a_greater_token() {
     let server = Server::start(|it| status([500, 400, 400, 200, 200][it.number]));
     let folder = Folder::new();
     folder.send("log", &[("a", "1")]);
-    to_end(&folder, &server, "").fails(&["400", "pass --park"]);
-    to_end(&folder, &server, "--park parked").ok();
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    to_end(&folder, &server, "--config stop.toml").fails(&["400"]);
+    to_end(&folder, &server, "--park parked").set_aside();
     folder.ok("parked redrive --log parked a");
     to_end(&folder, &server, "--park parked").ok();
     folder.ok("seek log --subscription s --to earliest --execute");
@@ -175,7 +176,7 @@ fn requests_are_authorized_and_signed_and_no_output_shows_a_secret() {
     let output = command.output().unwrap();
     let shown =
         String::from_utf8(output.stderr).unwrap() + &folder.ok("parked show --log parked a");
-    assert!(output.status.success() && shown.contains("Bearer (hidden)"), "{shown}");
+    assert!(output.status.code() == Some(3) && shown.contains("Bearer (hidden)"), "{shown}");
     assert!(!shown.contains("hunter") && !shown.contains("/orders"), "{shown}");
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();

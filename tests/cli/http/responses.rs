@@ -40,7 +40,7 @@ fn another_4xx_fails_permanently_and_keeps_the_start_of_the_body() {
     let body = format!("no such\x1b\naccount{}", "!".repeat(5000));
     let (folder, server) = (Folder::new(), Server::start(move |it| reply(code_of(it), "", &body)));
     send_codes(&folder, &[400, 402, 413, 415, 422]);
-    to_end(&folder, &server, "--park parked").ok();
+    to_end(&folder, &server, "--park parked").set_aside();
     assert_eq!(parked_keys(&folder), ["400", "402", "413", "415", "422"]);
     assert_eq!(server.requests().len(), 5);
     let explained = folder.ok("explain log 400 --park parked");
@@ -57,7 +57,7 @@ fn a_transient_failure_spends_attempts_and_is_never_dropped() {
         let (folder, server) = (Folder::new(), Server::start(answer));
         let failing = code.to_string();
         folder.send("log", &[("a", "200"), ("a", &failing), ("a", "201")]);
-        to_end(&folder, &server, "--park parked --attempts 2").ok();
+        to_end(&folder, &server, "--park parked --attempts 2").set_aside();
         assert_eq!(server.bodies(), ["200", &failing, &failing]);
         assert_eq!(
             folder.run("parked show --log parked a --json").column("payload"),
@@ -161,7 +161,7 @@ fn a_body_that_never_ends_is_cut_off() {
     let folder = Folder::new();
     folder.send("log", &[("endless", "200"), ("endless", "400"), ("slow", "200"), ("slow", "400")]);
     let ended = to_end(&folder, &server, "--park parked");
-    assert!(ended.code == Some(0) && ended.err.contains("cut off a long or slow"), "{ended:?}");
+    assert!(ended.code == Some(3) && ended.err.contains("cut off a long or slow"), "{ended:?}");
     assert_eq!(server.requests().len(), 4);
     assert_eq!(parked_keys(&folder), ["endless", "slow"]);
     let slow: Vec<_> = server.requests().into_iter().filter(|it| it.key() == "slow").collect();
@@ -244,7 +244,8 @@ fn the_error_text_of_a_service_is_shown_unchanged() {
     const TEXT: &str = r#"key "7" is over its `budget` or `batch`; set `on_exhausted`"#;
     let (folder, server) = (Folder::new(), Server::start(|_| reply(422, "", TEXT)));
     folder.send("log", &[("a", "1")]);
-    for options in ["--key-format long", "--key-format long --park parked"] {
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    for options in ["--key-format long --config stop.toml", "--key-format long --park parked"] {
         let ended = to_end(&folder, &server, options);
         assert!(ended.err.contains(TEXT) && ended.err.contains("key \"hex:61\""), "{ended:?}");
     }

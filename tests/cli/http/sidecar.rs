@@ -179,7 +179,8 @@ fn every_message_can_be_json() {
         let ended = to_end(&folder, &server, &format!("--log-format json {options}"));
         ended.err.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
     };
-    for options in ["--config missing", ""] {
+    folder.write("stop.toml", "on_exhausted = 'stop'");
+    for options in ["--config missing", "--config stop.toml"] {
         assert_eq!(messages(options).last().unwrap()["level"], "error");
     }
     let lines = messages(&format!("--park parked {ADMIN}"));

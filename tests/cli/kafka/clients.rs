@@ -86,7 +86,7 @@ fn a_key_of_another_partitioner_is_explained_and_send_refuses_it() {
     let park = format!("--park kafka://{}/{}", variable("PROCESSION_KAFKA"), topic("cli-crc-park"));
     folder
         .run(&format!("consume {log} --subscription {name} --until-end {park} --exec exit 65"))
-        .ok();
+        .set_aside();
     assert_eq!(folder.fields(&explain, "state"), serde_json::json!(["unknown"]));
     let found = folder.fields(&format!("{explain} {park}"), "state partition");
     assert_eq!(found, serde_json::json!(["parked", 1]));
@@ -111,7 +111,7 @@ fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
         "{group}.* --pattern --until-end --exec echo $PROCESSION_LOG; exit 65"
     )));
     assert!([&a, &b].iter().all(|it| ended.err.contains(&format!("of log \"{it}\""))), "{ended:?}");
-    let names = ended.ok();
+    let names = ended.set_aside();
     let listed = folder.ok(&format!("parked list --log {park}"));
     assert!(
         [&a, &b].iter().all(|it| names.contains(*it) && listed.contains(*it)),

@@ -13,7 +13,7 @@ fn park_keys(folder: &Folder, log: &str, park: &str) -> String {
     let consume = format!("consume {log} --subscription s{} --park {park}", fastrand::u64(..));
     for rows in ["k,n\nold-a,71\nold-b,71\n", "k,n\nx,72\ny,72\nz,72\nx,0\n"] {
         folder.pipe(rows, &format!("send {log} --key k")).ok();
-        folder.ok(&format!("{consume} {FAILS_ONCE} --exec {FAIL}"));
+        folder.run(&format!("{consume} {FAILS_ONCE} --exec {FAIL}")).set_aside();
     }
     consume
 }

@@ -13,7 +13,7 @@ const REDRIVE: &str = "parked redrive --log parked a";
 
 fn park(folder: &Folder, payload: &str) {
     folder.send("orders", &[("a", payload)]);
-    assert_eq!(folder.run(&format!("{CONSUME} --attempts 1 --exec false")).code, Some(0));
+    assert_eq!(folder.run(&format!("{CONSUME} --attempts 1 --exec false")).code, Some(3));
 }
 
 fn consume(folder: &Folder, options: &str) -> Vec<String> {

@@ -94,6 +94,13 @@ impl Needs {
         needs
     }
 
+    /// For a pattern that has no topic yet.
+    pub(super) const fn assume_default_source(&mut self) {
+        self.replicas = None;
+        self.record_bytes = SIZE_DEFAULT;
+        self.guesses_size = true;
+    }
+
     pub(super) fn partitions(&self) -> NonZeroU32 {
         match self.role {
             Role::Parked => self.partitions.min(PARK_PARTITIONS_MAX),

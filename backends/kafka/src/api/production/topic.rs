@@ -105,7 +105,7 @@ impl Topic<'_> {
             self.note_guess(setup);
             return Ok(None);
         }
-        if !self.creates || self.sources.is_empty() {
+        if !self.creates {
             setup.add(self.role, name);
             setup.refuse(format!(
                 "topic {name:?} does not exist; correct the name, or create it, as `procession init` does"

@@ -13,7 +13,10 @@ use crate::output::LogFormat;
 ///
 /// Progress is committed, so the next run continues where this one stopped. Ctrl-C or SIGTERM lets
 /// running commands and requests finish for up to 30 s; a second one ends them. With --until-end, the exit
-/// code is 1 if a key is left blocked.
+/// code is 1 if records are left unfinished, and 3 if some were parked or became dead letters.
+///
+/// With --exec or --http, a failing record is retried for 10 minutes. Its key is then parked in the log
+/// NAME-parked, which is created beside the source, unless --park or the file names another policy.
 ///
 /// On Linux, a record that is printed to a pipe is done once it has been read. To survive a crash of
 /// the reader, use --exec.
@@ -27,7 +30,7 @@ use crate::output::LogFormat;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession consume data/orders --subscription export --until-end --json
-  procession consume data/orders --subscription billing --park data/parked --exec ./bill.sh
+  procession consume data/orders --subscription billing --exec ./bill.sh
   procession consume data/orders --subscription billing --http http://localhost:8080/orders
   procession consume kafka://localhost:9092/orders,payments --subscription audit
 
@@ -35,16 +38,16 @@ The command of --exec gets the payload on standard input and the key in PROCESSI
 Its exit code is the verdict:
   0         done
   65        failed permanently
-  69        a dependency is down: opens the circuit breaker, if there is one
+  69        a dependency is down: opens the circuit breaker; no attempt is spent
   126, 127  the command cannot be run: the consumer stops, and the record is not parked
-  other     failed; retried with backoff, up to --attempts
+  other     failed; retried with backoff
 
 The endpoint of --http gets the payload as the body and the key in ce-partitionkey.
 Its response is the verdict:
   2xx                                 done; with --http-batch, only the listed records
   429, 503 with Retry-After           requests wait; no attempt is spent
   3xx, 401, 403, 405, 407, 410, 426   an outage, as is a refused connection; no attempt is spent
-  404, 408, 409, 421, 425, 5xx        retried up to --attempts, as is a broken connection
+  404, 408, 409, 421, 425, 5xx        retried with backoff, as is a broken connection
   other 4xx                           failed permanently")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -78,13 +81,13 @@ pub(crate) struct Args {
     /// How long a shutdown or a handoff of partitions waits for running commands and requests [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(super) drain_within: Option<Duration>,
-    /// How often a failing record is tried [default: 8]
+    /// How often a failing record is tried [default: for 10 minutes]
     #[arg(long, value_name = "N")]
     pub(super) attempts: Option<NonZeroU32>,
-    /// Spend no attempts while many keys fail, so that an outage parks nothing [default with --http]
-    #[arg(long, requires = "handler")]
+    /// Spend no attempts while many keys fail, even if the file turns the circuit breaker off
+    #[arg(long, requires = "handler", hide = true)]
     pub(super) circuit_breaker: bool,
-    /// Move a failed record and the later ones of its key to this log, instead of stopping
+    /// Move a failed record and the later ones of its key to this log [default with --exec or --http: NAME-parked, beside the source]
     #[arg(long, value_name = "LOG", value_parser = location_parser())]
     pub(super) park: Option<Location>,
     /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use procession::{ConsumerSettings, GroupKey};
+use procession_core::production::Role;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
@@ -81,6 +82,9 @@ pub(super) struct Config {
     pub(super) park_retention: Option<Duration>,
     pub(super) park_when_full: Option<LogName>,
     pub(super) progress_bytes_max: Option<usize>,
+    /// Whether missing topics that are named with `beside_source` are created.
+    #[serde(skip)]
+    pub(super) creates_topics: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -116,6 +120,18 @@ impl Config {
         let failed = |cause: String| format!("cannot read {}: {cause}", path.display());
         let text = text_file::read(path, FILE_BYTES_MAX).map_err(failed)?;
         Self::parse(&text).map_err(|error| failed(describe(&error, &text)).into())
+    }
+
+    /// Names the logs of `subscribe_for_production`, unless there is another policy, or an order that cannot park keys.
+    pub(super) fn default_to_production(&mut self, subscription: &str) {
+        if self.on_exhausted.is_some() || self.order != OrderName::Key {
+            return;
+        }
+        let log = |role: Role| LogName::BesideSource(role.log_name(subscription));
+        self.on_exhausted = Some(PolicyName::Park(log(Role::Parked)));
+        self.controls.get_or_insert_with(|| log(Role::Controls));
+        self.progress_overflow.get_or_insert_with(|| log(Role::Progress));
+        self.creates_topics = true;
     }
 
     /// The logs of its policies, its controls and its progress.

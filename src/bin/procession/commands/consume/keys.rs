@@ -100,14 +100,6 @@ pub(super) async fn copy_pauses(handle: &Handle, config: &Config) -> Result<(), 
     Ok(())
 }
 
-/// What avoids a stop at a failed record.
-pub(super) const fn advice_for_stop(config: &Config) -> &'static str {
-    match config.order {
-        OrderName::Key => "\nTo set a failing key aside and continue with the others, pass --park.",
-        OrderName::Partition => "",
-    }
-}
-
 /// The line of the configuration that extracts the ordering key.
 pub(super) fn ordering_setting(config: &Config) -> String {
     match (&config.ordering_key, &config.ordering_payload) {

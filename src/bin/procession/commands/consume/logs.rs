@@ -86,14 +86,22 @@ impl<'a> Logs<'a> {
             AnyLog::Kafka(topic) => Some(topic.clone()),
             _ => None,
         };
-        let sources: Vec<_> = self.sources.iter().filter_map(topic).collect();
+        let mut sources: Vec<_> = self.sources.iter().filter_map(topic).collect();
         let mut setup = Setup::new(&*self.args.subscription)?;
         let mut options = kafka_options(brokers, source_topic, &self.args.log.client)?;
         if let Some(time) = config.park_retention {
             options = options.park_retention(time);
         }
-        let topics =
-            options.check_own_topics(&sources, denied, &names, holds_keys, &mut setup).await?;
+        let topics = if config.creates_topics && denied.is_empty() {
+            if sources.is_empty() {
+                // The new topics get the replication and the record size of those that the pattern has now.
+                sources = sources::matching_topics(self.args).await?;
+                sources.retain(|topic| names.iter().all(|(_, own)| *own != topic.info().name));
+            }
+            options.set_up_own_topics(&sources, &names, &mut setup).await?
+        } else {
+            options.check_own_topics(&sources, denied, &names, holds_keys, &mut setup).await?
+        };
         for topic in setup.finish(Some(topics))? {
             self.others.push((beside_source(source, &topic.info().name), topic.into()));
         }

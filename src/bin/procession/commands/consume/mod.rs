@@ -67,6 +67,9 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
         threads: settings::workers(&config),
         until_end: args.until_end,
     })?;
+    if push.is_some() || args.exec.is_some() {
+        config.default_to_production(&args.subscription);
+    }
     if push.is_some() || args.log_format == LogFormat::Json {
         logging::log_as_service();
     }
@@ -162,9 +165,9 @@ async fn consume(
         (_, Some(Halt::PipeClosed)) => Ok(()),
         (Err(e), None) => {
             let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            Err(format!("{e}{cause}{}", keys::advice_for_stop(config)).into())
+            Err(format!("{e}{cause}").into())
         }
-        (Ok(summary), None) => report(&summary, interrupted, config, &args.log.location),
+        (Ok(summary), None) => report(&summary, interrupted, config, args),
     }
 }
 
@@ -226,19 +229,23 @@ fn report(
     summary: &Summary,
     interrupted: usize,
     config: &Config,
-    source: &Location,
+    args: &Args,
 ) -> Result<(), CliError> {
     let policies = [&config.on_exhausted, &config.on_permanent];
     if summary.records_parked > 0
         && let Some(park) = policies.into_iter().flatten().find_map(PolicyName::park_log)
     {
         let parked = summary.records_parked;
-        let park = shell_word(&park.locate(source).to_string());
+        let park = shell_word(&park.locate(&args.log.location).to_string());
         note(&format!(
             "records parked: {parked}; `procession parked list --log {park}` shows those that remain"
         ));
     }
+    let set_aside = summary.records_parked + summary.records_dead;
     match (summary.turns_open.max(interrupted), summary.groups_blocked) {
+        (0, 0) if args.until_end && set_aside > 0 => Err(CliError::set_aside(format!(
+            "records that went to a park or dead-letter log instead of being handled: {set_aside}"
+        ))),
         (0, 0) => Ok(()),
         (0, blocked) => {
             let blocks = policies.iter().any(|it| matches!(it, Some(PolicyName::Block)));

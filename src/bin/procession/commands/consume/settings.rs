@@ -1,6 +1,6 @@
 //! Sets up the consumer from the defaults, the configuration file and the options, in that order.
 
-use procession::{CircuitBreaker, Class, ConsumerBuilder};
+use procession::{Class, ConsumerBuilder};
 use serde_json::json;
 
 use super::args::Args;
@@ -16,12 +16,8 @@ pub(super) fn workers(config: &Config) -> usize {
     config.workers.map_or(1, u16::from).into()
 }
 
-/// Call it before [`apply`], so that the file can turn the breaker off.
 pub(super) fn for_http(builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
-    builder
-        .workers(workers(config))
-        .circuit_breaker(CircuitBreaker::default())
-        .fence(ClockFence::new())
+    builder.workers(workers(config)).fence(ClockFence::new())
 }
 
 pub(super) async fn apply(

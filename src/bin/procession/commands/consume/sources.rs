@@ -2,6 +2,8 @@
 
 use procession::{ConsumerBuilder, Handle};
 
+#[cfg(feature = "kafka")]
+pub(super) use self::pattern::matching_topics;
 use super::args::Args;
 use super::config::Config;
 use super::log_name::LogName;
@@ -59,14 +61,18 @@ fn no_match(pattern: &str) -> String {
 
 #[cfg(feature = "kafka")]
 mod pattern {
-    use procession::{ErrorKind, KafkaOptions, Log};
+    use procession::{ErrorKind, KafkaLog, KafkaOptions, Log};
 
     use super::{Args, CliError, ConsumerBuilder, Location};
 
     pub(super) async fn matching(args: &Args) -> Result<Vec<String>, CliError> {
+        Ok(matching_topics(args).await?.iter().map(|log| log.info().name.clone()).collect())
+    }
+
+    pub(in super::super) async fn matching_topics(args: &Args) -> Result<Vec<KafkaLog>, CliError> {
         match options(args)?.matching().await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            logs => Ok(logs?.iter().map(|log| log.info().name.clone()).collect()),
+            logs => Ok(logs?),
         }
     }
 
