@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::executor::block_on;
 use procession::{Budget, ConsumerBuilder, Error, Failure, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
+use procession_testkit::CountAttempts;
 
 use crate::support::Virtual;
 use crate::support::counting::{ALLOCATIONS, BYTES};
@@ -49,7 +50,8 @@ fn assert_within_budget(records: impl Iterator<Item = (String, String)>) {
     world.block_on(crate::support::fill(log.clone(), records));
     let backs_off = || Failure::transient("busy").retry_after(Duration::from_secs(600));
     for failure in [backs_off, || Failure::permanent("closed ".repeat(500))] {
-        let builder = ConsumerBuilder::new("test", log.clone(), MemoryStore::new());
+        let builder =
+            ConsumerBuilder::new("test", log.clone(), MemoryStore::new()).count_attempts();
         let builder = builder.runtime(world.clone()).budget(BUDGET).on_exhausted(Policy::Block);
         let consumer = builder.build().unwrap();
         let handle = consumer.handle();

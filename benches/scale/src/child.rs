@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 use futures::future::{Either, select};
 use procession::{
     Budget, Consumer, ConsumerBuilder, Failure, FileLog, KafkaLog, Log, Policy, Producer, Record,
-    Turn,
+    Retry, Turn,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, interval, sleep, sleep_until};
@@ -114,7 +114,9 @@ async fn step(
                 let Budget { records, bytes } = DEFAULT_BUDGET;
                 builder = builder.budget(Budget::new(records * factor, bytes * factor));
             }
-            back_off(build(builder)?, Producer::new(log), job.records, healthy, meter).await
+            // The backoff is longer than the default retries.
+            let consumer = build(builder.retry(Retry::unlimited()))?;
+            back_off(consumer, Producer::new(log), job.records, healthy, meter).await
         }
     }
 }

@@ -10,6 +10,7 @@ use futures::executor::block_on;
 use procession_core::{ConsumerBuilder, Error, Failure, Handle, Record, Summary, Turn, Warning};
 use procession_file::FileLog;
 use procession_file::leases::{LeaseServer, LeaseWorker, WorkerHandle, WorkerSummary};
+use procession_testkit::CountAttempts;
 
 use crate::children::PATIENCE;
 
@@ -38,7 +39,7 @@ impl Site {
     }
 
     pub(crate) fn subscribe(&self) -> ConsumerBuilder {
-        self.log.subscribe("s")
+        self.log.subscribe("s").count_attempts()
     }
 
     pub(crate) fn serve(&self, builder: ConsumerBuilder, lease: Duration) -> Server {
