@@ -64,15 +64,17 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Copies key, payload and headers. `join` concatenates key and payload in one buffer.
-    pub(crate) fn copy(self, join: impl FnOnce(&[u8], &[u8]) -> Bytes) -> Record {
+    /// Copies the record, and returns it with its log time. `join` concatenates key and payload in one buffer.
+    pub(crate) fn copy(self, join: impl FnOnce(&[u8], &[u8]) -> Bytes) -> (Record, Timestamp) {
         // SAFETY: the lengths are those of the buffers, which live as long as the message.
         let (key, payload) =
             unsafe { (lent(self.0.key, self.0.key_len), lent(self.0.payload, self.0.len)) };
         let mut rest = join(key.unwrap_or_default(), payload.unwrap_or_default());
         let key = key.map(|key| GroupKey::from(rest.split_to(key.len())));
         let payload = payload.map(|_| rest);
-        decode_timestamp(Record::from_parts(key, payload, self.headers(), self.timestamp().0))
+        let time = self.timestamp().0;
+        let record = Record::from_parts(key, payload, self.headers(), time);
+        (decode_timestamp(record), time.unwrap_or_default())
     }
 
     fn headers(self) -> Headers {

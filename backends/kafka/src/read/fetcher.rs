@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use procession_core::{
     Budget, Chunk, Error, ErrorKind, LogId, LogInfo, Offset, Partition, PartitionId, Position,
-    RoutingEpoch, Stored, Timestamp, Want,
+    RoutingEpoch, Stored, Want,
 };
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
@@ -400,11 +400,12 @@ fn partition(number: i32) -> Partition {
 
 /// Copies a fetched record.
 fn stored(message: Message<'_>) -> Stored {
+    let (record, log_time) = message.copy(join);
     Stored {
         offset: Offset::new(message.offset() as u64),
         sequence: None,
-        log_time: message.timestamp().0.unwrap_or(Timestamp::from_millis(0)),
+        log_time,
         routing: RoutingEpoch::new(1),
-        record: message.copy(join),
+        record,
     }
 }

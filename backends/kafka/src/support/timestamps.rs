@@ -1,16 +1,20 @@
-//! Encodes the two timestamps that librdkafka reserves: 0 means "now" and -1 "none". Such a record
-//! is sent with the timestamp 1, and its real one in a last header.
+//! Encodes the two timestamps that librdkafka reserves: 0 means "now" and -1 "none". Such a record has its timestamp in
+//! a last header, and is sent with the current time, because Kafka's retention counts from that.
 
 use procession_core::{Headers, Record, Timestamp};
 
 const HEADER: &str = "procession-time";
-const PLACEHOLDER: Timestamp = Timestamp::from_millis(1);
+/// The end of the encoded headers for each reserved timestamp: the name, the length of the value, and the value.
+const ZERO: &[u8] = b"\x0f\0procession-time\x01\0\0\x000";
+const MINUS_ONE: &[u8] = b"\x0f\0procession-time\x02\0\0\0-1";
 
 /// The record as it is sent.
 pub(crate) fn encode_timestamp(record: Record) -> Record {
     match record.timestamp().map(Timestamp::as_millis) {
         Some(millis @ (0 | -1)) => {
-            record.with_header(HEADER, millis.to_string()).with_timestamp(PLACEHOLDER)
+            let headers =
+                record.headers().clone().with(HEADER, Some(millis.to_string().as_bytes()));
+            Record::from_parts(record.key().cloned(), record.payload().cloned(), headers, None)
         }
         _ => record,
     }
@@ -19,7 +23,9 @@ pub(crate) fn encode_timestamp(record: Record) -> Record {
 /// The original record.
 #[inline]
 pub(crate) fn decode_timestamp(record: Record) -> Record {
-    if record.timestamp() == Some(PLACEHOLDER) { restore(record) } else { record }
+    // This runs for every record, so it does not parse the headers.
+    let encoded = record.headers().encoded();
+    if encoded.ends_with(ZERO) || encoded.ends_with(MINUS_ONE) { restore(record) } else { record }
 }
 
 #[cold]
@@ -47,9 +53,18 @@ mod tests {
                 let time = Some(Timestamp::from_millis(millis));
                 let record = Record::from_parts(None, None, headers.clone(), time);
                 let travels = encode_timestamp(record.clone());
-                assert!(!matches!(travels.timestamp().unwrap().as_millis(), 0 | -1));
+                assert_eq!(travels.timestamp(), time.filter(|_| !matches!(millis, 0 | -1)));
                 assert_eq!(decode_timestamp(travels), record);
             }
+        }
+    }
+
+    #[test]
+    fn the_header_applies_whatever_time_the_record_was_stored_with() {
+        for millis in [1, 1_700_000_000_000] {
+            let stored = Record::new("k", "").with_timestamp(Timestamp::from_millis(millis));
+            let original = Record::new("k", "").with_timestamp(Timestamp::from_millis(-1));
+            assert_eq!(decode_timestamp(stored.with_header(HEADER, "-1")), original);
         }
     }
 }

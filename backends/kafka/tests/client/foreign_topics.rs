@@ -1,13 +1,14 @@
 //! Topics of a real broker as others write, read and set them up.
 
+use std::future::ready;
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use futures::future::join_all;
 use procession_core::{
-    Batch, Budget, ErrorKind, Headers, Log, Offset, Outcome, Partition, Position, Receipt, Record,
-    Stored, Timestamp, Version, Want,
+    Batch, Budget, ErrorKind, Headers, Log, Offset, Outcome, Output, Partition, Position, Receipt,
+    Record, Stored, Timestamp, Turn, Version, Want,
 };
 use procession_kafka::KafkaLog;
 use rdkafka::ClientConfig;
@@ -231,6 +232,33 @@ fn log_time_is_the_brokers_where_the_topic_says_so() {
     let at = |time| block_on(log.ends(Position::Time(time))).unwrap()[0];
     assert_eq!(at(read[0].log_time), Offset::ZERO);
     assert_eq!(at(long_ago), Offset::ZERO);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn retention_keeps_forwarded_records_that_have_no_time() {
+    let brokers = crate::support::broker();
+    let week = [("retention.ms", "604800000")];
+    let (source, copies) = (log(&brokers, "timeless", &[]), log(&brokers, "copies", &week));
+    let (producer, topic) = (other(&brokers, &[]), source.info().name.clone());
+    producer.send(BaseRecord::to(&topic).key("k").payload("a").timestamp(-1)).unwrap();
+    producer.flush(PATIENCE).unwrap();
+    append(&source, [Record::new("k", "b").with_timestamp(Timestamp::from_millis(0))]);
+    let output = Output::new(copies.clone());
+    let forward = |turn: Turn| ready(turn.emit(&output, turn.record().original()));
+    block_on(source.subscribe(topic).output(&output).until_end().run_local(forward)).unwrap();
+
+    // Each deletion is in a later pass of the broker's retention, so one whole pass follows the copies.
+    let (canary, deadline) = (log(&brokers, "canary", &week), Instant::now() + PATIENCE * 3);
+    for _ in 0..3 {
+        let old = Record::new("k", "").with_timestamp(Timestamp::from_millis(1000));
+        let offset = append(&canary, [old])[0].offset;
+        while block_on(canary.ends(Position::Earliest)).unwrap()[0] <= offset {
+            assert!(Instant::now() < deadline, "retention has not run");
+        }
+    }
+    let times: Vec<_> = read(&copies).iter().map(|stored| stored.record.timestamp()).collect();
+    assert_eq!(times, [-1, 0].map(|millis| Some(Timestamp::from_millis(millis))));
 }
 
 #[test]

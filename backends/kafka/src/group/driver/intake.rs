@@ -36,8 +36,7 @@ impl RecordIntake {
             return Some((partition, offset));
         }
         if buffers.wants(partition, offset) {
-            let record = message.copy(|key, payload| self.pool.join(key, payload));
-            let log_time = record.timestamp().unwrap_or_default();
+            let (record, log_time) = message.copy(|key, payload| self.pool.join(key, payload));
             let routing = RoutingEpoch::new(1);
             let stored = Stored { offset, sequence: None, log_time, routing, record };
             buffers.push(partition, stored, leader_epoch);
