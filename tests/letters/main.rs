@@ -22,6 +22,8 @@ mod independence;
 mod log_faults;
 mod newest;
 mod orders;
+#[cfg(unix)]
+mod permissions;
 mod policies;
 mod races;
 mod replaced;

@@ -18,6 +18,7 @@ use procession_core::{Error, ErrorKind, Offset, Remedy};
 
 use crate::api::handles::Handles;
 use crate::api::log::FileLog;
+use crate::disk::owner::prepare_like;
 use crate::disk::{Disk, Kind, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::batch::BATCH_HEADER;
@@ -26,7 +27,9 @@ use crate::recovery::check::check_segment;
 use crate::requests::progress::ProgressRequest;
 use crate::segment::checkpoint::{Checkpoint, Extent};
 use crate::segment::file::Segment;
-use crate::segment::folder::{Folder, META, UNFINISHED_BACKUP, create_folder, is_system_entry};
+use crate::segment::folder::{
+    Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
+};
 use crate::segment::routes::Routes;
 use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
@@ -49,7 +52,7 @@ const ATTEMPTS: usize = 3;
 impl FileLog {
     /// Copies the log into a missing or empty folder, without blocking appends, reads or commits.
     /// The copy holds every record that is synced when the call begins, and progress
-    /// that refers only to those records.
+    /// that refers only to those records. On Unix, it gets the log's owner and permissions.
     ///
     /// # Restoring
     /// A backup is itself a log: open it in place, or move it to the original path. It has the same
@@ -171,10 +174,13 @@ impl<'a> Backup<'a> {
     fn prepare_destination(&self) -> Result<(), Error> {
         let dest = &self.folder.path;
         let fail = |e| system(OPERATION, dest, e);
+        if self.disk.is_real() {
+            prepare_like(dest, &self.stream.folder.path).map_err(fail)?;
+        }
+        let is_ignored = |name: &String| name == LOCK || is_system_entry(name);
         match self.disk.kind(dest).map_err(fail)? {
             Kind::Missing => create_folder(self.disk, dest, OPERATION)?,
-            Kind::Folder
-                if self.disk.list(dest).map_err(fail)?.iter().all(|n| is_system_entry(n)) => {}
+            Kind::Folder if self.disk.list(dest).map_err(fail)?.iter().all(is_ignored) => {}
             Kind::Folder | Kind::File => {
                 return Err(self.error(ErrorKind::Mismatch).with_hint(
                     "the destination is not empty; choose an empty folder or a new path",

@@ -9,6 +9,7 @@ use procession_core::{BoxFuture, ConsumerBuilder, Error, Log, OffsetStore, spawn
 use super::file_reader::FileReader;
 use super::log::FileLog;
 use super::options::OpenOptions;
+use crate::disk::owner::prepare_like;
 use crate::errors::system;
 use crate::segment::folder::META;
 
@@ -20,7 +21,8 @@ impl FileLog {
     ///
     /// It opens the log in the folder `NAME-parked` beside this log's folder, and creates it if it is missing. That is
     /// the log of `procession init`, so the CLI finds it. It keeps parked records, and finished ones for 7 days. On
-    /// Unix, any number of consumers and processes share it. It closes with the consumer.
+    /// Unix, it gets this log's owner and permissions, and any number of consumers and processes share it. It closes
+    /// with the consumer.
     ///
     /// A record that fails permanently or exhausts its retries has its key [parked](procession_core::Policy::Park).
     ///
@@ -61,6 +63,12 @@ impl FileLog {
         setup.check_retention(&path.display().to_string(), log.cleanup_policy());
         setup.check_size(&log, self);
         Ok(Some(log))
+    }
+
+    /// Gives this log's owner and permissions to the log that will be created at `path`, if there is none. For the CLI.
+    #[doc(hidden)]
+    pub async fn lend_permissions(&self, path: &Path) -> Result<(), Error> {
+        lend_permissions(self.path(), path).await
     }
 }
 
@@ -136,6 +144,7 @@ impl Source<'_> {
             ));
             return Ok(None);
         }
+        lend_permissions(self.path, &place.path).await?;
         self.options_for(&place.path).share_if_possible().await?.close().await?;
         let log = FileLog::open(&place.path).read_only().await?;
         spawn_blocking(OPERATION, move || log.store_limits(Some(LETTERS_RETAIN_FOR), None)).await?;
@@ -161,6 +170,14 @@ impl Place {
             path,
         })
     }
+}
+
+async fn lend_permissions(source: &Path, path: &Path) -> Result<(), Error> {
+    const OPERATION: &str = "create the log";
+    let (source, path) = (source.to_owned(), path.to_owned());
+    let prepare =
+        move || prepare_like(&path, &source).map_err(|error| system(OPERATION, &path, error));
+    spawn_blocking(OPERATION, prepare).await
 }
 
 #[cfg(unix)]

@@ -6,6 +6,7 @@ pub(crate) mod frame;
 #[cfg(test)]
 mod fuzz;
 pub(crate) mod meta;
+pub(crate) mod names;
 pub(crate) mod producers;
 pub(crate) mod segment;
 

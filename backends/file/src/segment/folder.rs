@@ -15,6 +15,7 @@ use crate::errors::{is_full, system};
 use crate::format::batch::BATCH_HEADER;
 pub(crate) use crate::format::meta::META;
 use crate::format::meta::Meta;
+pub(crate) use crate::format::names::{LOCK, QUARANTINE, is_system_entry};
 use crate::format::segment::SegmentHeader;
 use crate::segment::index::SparseIndex;
 use crate::sync::IgnorePoison;
@@ -300,27 +301,6 @@ pub(crate) fn create_folder(
     disk.create_dir(path).and_then(|()| disk.sync_dir(&parent)).map_err(fail)
 }
 
-/// Whether a file system, an operating system or a tool puts this entry into otherwise empty
-/// folders.
-pub(crate) fn is_system_entry(name: &str) -> bool {
-    const NAMES: [&str; 13] = [
-        "lost+found",
-        "aquota.user",
-        "aquota.group",
-        "System Volume Information",
-        "$RECYCLE.BIN",
-        "Thumbs.db",
-        "desktop.ini",
-        "Icon\r",
-        "@eaDir",
-        "#recycle",
-        "#snapshot",
-        "~snapshot",
-        "CACHEDIR.TAG",
-    ];
-    name.starts_with('.') || NAMES.iter().any(|known| known.eq_ignore_ascii_case(name))
-}
-
 /// The prefix of a spare that shows whether it is clean: a segment header would start there.
 const HEAD: u64 = 4096;
 
@@ -361,5 +341,3 @@ pub(crate) const SPARE: &str = "spare.seg";
 pub(crate) const UNFINISHED_BACKUP: &str = "backup.unfinished";
 /// A spare that is being made, or a removed segment that becomes one.
 pub(crate) const UNFINISHED: &str = "spare.new";
-pub(crate) const LOCK: &str = "lock";
-pub(crate) const QUARANTINE: &str = "quarantine";

@@ -207,6 +207,11 @@ impl<'a> Logs<'a> {
         let source = &self.args.log.location;
         let client = self.args.log.client.for_own_log();
         let with_login = with_login_of(source, location);
+        if let (Some((_, AnyLog::File(source))), Location::File(path)) =
+            (self.sources.first(), location)
+        {
+            source.lend_permissions(path).await?;
+        }
         let log =
             open(self.args, &client, &with_login, IfMissing::Create(None), &if_locked).await?;
         self.others.push((location.clone(), log.clone()));
