@@ -29,6 +29,10 @@ pub enum Remedy {
     OAuthToken,
     /// The assignment strategy of a Kafka consumer group.
     Assignor,
+    /// Stating the retention of a dead-letter or park topic.
+    ParkRetention,
+    /// Selecting one of the subscriptions that share a dead-letter or park log.
+    OneSubscription,
 }
 
 impl Remedy {
@@ -43,6 +47,8 @@ impl Remedy {
             Self::Tenants => "`ConsumerBuilder::tenant`",
             Self::OAuthToken => "`KafkaOptions::oauth_token`",
             Self::Assignor => "`KafkaOptions::protocol`",
+            Self::ParkRetention => "`KafkaOptions::park_retention`",
+            Self::OneSubscription => "`Letters::of_subscription`",
         }
     }
 }

@@ -101,6 +101,41 @@ fn an_order_about_an_entry_of_the_list_leaves_other_subscriptions_alone() {
 }
 
 #[test]
+fn a_command_acts_on_one_subscription_or_on_none() {
+    let (world, log) = (Virtual::new(), MemoryLog::new(1));
+    let names = ["計上", "配送"];
+    world.block_on(async {
+        log.producer().send(Record::new("a", "1")).await.unwrap();
+        for name in names {
+            let builder = log.subscribe_for_production(name).await.unwrap().runtime(world.clone());
+            let fail = |_: Turn| async { Err::<(), _>(Failure::permanent("closed")) };
+            builder.until_end().run(fail).await.unwrap();
+        }
+        let letters = Letters::new(log.park_log(names[0]));
+        let both = letters.list().await.unwrap();
+        assert_eq!(both.len(), 2);
+        for letters in [letters.clone(), letters.with_error("closed")] {
+            let results = [
+                letters.discard("a").await,
+                letters.discard_all().await,
+                letters.bypass("a").await,
+                letters.redrive("a").await,
+                letters.redrive_all().await,
+                letters.redrive_newest("a").await,
+            ];
+            assert_eq!(
+                results.map(|result| result.map_err(|error| error.kind())),
+                [Err(ErrorKind::Config); 6]
+            );
+        }
+        assert_eq!(letters.list().await.unwrap(), both);
+        assert_eq!(letters.of_subscription(names[0]).discard("a").await.unwrap(), 1);
+        assert_eq!(letters.list().await.unwrap(), both[1..]);
+        assert_eq!(letters.discard("a").await.unwrap(), 1);
+    });
+}
+
+#[test]
 fn letters_without_a_key_are_meant_by_their_entry() {
     let (world, log, parked) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
     let store = MemoryStore::new();

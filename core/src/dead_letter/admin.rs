@@ -43,6 +43,10 @@ const READS_MAX: u32 = 4;
 /// a command applies to every attempt that starts after the consumer's log handle has learned of it: at once
 /// in the process that writes a file log, a moment later elsewhere, and always when a pause ends.
 ///
+/// A command acts on one subscription. If several share the log and the command selects letters of more than one, it
+/// writes nothing and fails with [`Config`](ErrorKind::Config); choose one with
+/// [`of_subscription`](Self::of_subscription).
+///
 /// A record that fails after a command stays in the log. A redrive that follows a discard does not
 /// run the discarded records. Newer records of a group wait until the command's completion is
 /// durable.
@@ -98,6 +102,8 @@ pub struct Letters {
     renames: Renames,
     /// Set if it comes from a consumer.
     subscription: Option<Subscription>,
+    /// Set by [`Self::of_subscription`], and if it comes from a consumer.
+    only: Option<Arc<str>>,
     /// Set by [`Self::of_tenant`].
     tenant: Option<GroupKey>,
     /// Set by [`Self::with_error`].
@@ -199,7 +205,7 @@ impl Letters {
     pub fn new(log: impl Log + 'static) -> Self {
         let renames = Renames::default();
         let log = renames.apply_to(Arc::new(log));
-        Self { log, renames, subscription: None, tenant: None, error_text: None }
+        Self { log, renames, subscription: None, only: None, tenant: None, error_text: None }
     }
 
     /// Creates a handle that has the source logs and the tenant function of a consumer.
@@ -216,11 +222,15 @@ impl Letters {
             source_names: sources.iter().map(|log| log.info().name.clone()).collect(),
             tenants: tenants.cloned(),
         };
-        Self { subscription: Some(subscription), ..Self::new(log) }
+        Self { subscription: Some(subscription), only: Some(Arc::clone(name)), ..Self::new(log) }
     }
 
-    /// Whether the letters from `origin` belong to another consumer of the same subscription name, on other logs.
-    fn is_of_other_logs(&self, origin: &Key, sources: &Sources) -> bool {
+    /// Whether the letters from `origin` belong to another subscription, or to another consumer of the same subscription
+    /// name, on other logs.
+    fn is_foreign(&self, origin: &Key, sources: &Sources) -> bool {
+        if self.only.as_ref().is_some_and(|name| *name != origin.subscription) {
+            return true;
+        }
         let Some(own) = &self.subscription else { return false };
         let has_own_name = || {
             sources
@@ -228,6 +238,42 @@ impl Letters {
                 .is_some_and(|name| own.source_names.iter().any(|own| *own == *name))
         };
         own.name == origin.subscription && !own.source_ids.contains(&origin.log) && !has_own_name()
+    }
+
+    /// A view in which lists, keys and commands for all groups cover only this subscription, for a log that several
+    /// share. A handle from [`Handle::letters`](crate::Handle::letters) is such a view already. Performs no I/O.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(letters: Letters) -> Result<(), Error> {
+    /// letters.of_subscription("billing").discard("case-7").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn of_subscription(&self, name: &str) -> Self {
+        Self { only: Some(name.into()), ..self.clone() }
+    }
+
+    /// Fails if these origins have several subscriptions. Call it before a series of commands for entries of
+    /// [`list`](Self::list).
+    #[doc(hidden)]
+    pub fn check_one_subscription<'a>(
+        &self,
+        origins: impl IntoIterator<Item = &'a Key>,
+    ) -> Result<(), Error> {
+        let names: BTreeSet<_> = origins.into_iter().map(|origin| &*origin.subscription).collect();
+        if names.len() < 2 {
+            return Ok(());
+        }
+        let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+        let operation = format!("change dead letters in log \"{}\"", self.log.info().name);
+        let hint = format!(
+            "the selected records belong to the subscriptions {}; nothing was changed; choose one with",
+            names.join(" and ")
+        );
+        Err(Error::new(ErrorKind::Config, operation)
+            .with_hint(hint)
+            .with_remedy(Remedy::OneSubscription))
     }
 
     /// A view in which lists, keys and commands for all groups cover only this
@@ -240,8 +286,8 @@ impl Letters {
     /// # Ok(()) }
     /// ```
     ///
-    /// A handle from [`Handle::letters`](crate::Handle::letters) asks that consumer's tenant function, and covers
-    /// only its subscription. Any other uses the tenant that is stored with each letter, in every subscription.
+    /// A handle from [`Handle::letters`](crate::Handle::letters) asks that consumer's tenant function. Any other
+    /// uses the tenant that is stored with each letter.
     ///
     /// # Errors
     /// The view's methods write nothing and fail with:
@@ -336,7 +382,7 @@ impl Letters {
                 functions.extend(indexes.functions);
             }
             groups.sort_by(|(a, _), (b, _)| (&a.origin, a.first).cmp(&(&b.origin, b.first)));
-            groups.retain(|(entry, _)| !self.is_of_other_logs(&entry.origin, &sources));
+            groups.retain(|(entry, _)| !self.is_foreign(&entry.origin, &sources));
             let replaced = sources.replaced();
             for (entry, _) in &mut groups {
                 entry.replaced = replaced.get(&entry.origin);
@@ -434,7 +480,7 @@ impl Letters {
                 })
                 .await?;
             }
-            found.retain(|(_, letter)| !self.is_of_other_logs(&letter.origin, &sources));
+            found.retain(|(_, letter)| !self.is_foreign(&letter.origin, &sources));
             if self.is_view() {
                 let groups: BTreeSet<_> =
                     self.list().await?.into_iter().map(|it| (it.origin, it.group)).collect();
@@ -471,7 +517,7 @@ impl Letters {
     /// the record that failed is outdated.
     ///
     /// Records that are parked after the call run after that letter. A key selects the newest letter in each
-    /// subscription and source log. An entry of [`list`](Self::list) selects it in its own, which covers all
+    /// source log. An entry of [`list`](Self::list) selects it in its own, which covers all
     /// partitions after a resize.
     ///
     /// # Errors
@@ -499,6 +545,7 @@ impl Letters {
             if entries.is_empty() {
                 return Err(self.not_found(group));
             }
+            self.check_one_subscription(entries.iter().map(|entry| &*entry.origin))?;
             self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
             self.check_order(&entries)?;
             if entries.iter().any(|it| !it.kind.holds()) {
@@ -648,6 +695,7 @@ impl Letters {
         mut entries: Vec<GroupLetters>,
         control: impl Fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
+        self.check_one_subscription(entries.iter().map(|entry| &*entry.origin))?;
         if is_redrive(&control) {
             self.keep_redrivable(&mut entries, GroupLetters::is_source_replaced)?;
             self.check_order(&entries)?;
@@ -702,7 +750,8 @@ impl Letters {
                 }
             }
         }
-        origins.retain(|(key, ..)| !self.is_of_other_logs(key, &sources));
+        origins.retain(|(key, ..)| !self.is_foreign(key, &sources));
+        self.check_one_subscription(origins.iter().map(|(key, ..)| key))?;
         if is_redrive(&control) {
             let replaced = sources.replaced();
             self.keep_redrivable(&mut origins, |(key, ..)| replaced.get(key).is_some())?;

@@ -9,7 +9,8 @@ use crate::types::{GroupKey, Offset, Partition};
 
 /// Selects a group's letters for the methods of [`Letters`](super::Letters).
 ///
-/// - A key selects that group in every subscription and partition that has letters in the log.
+/// - A key selects that group in every partition that has letters in the log. A command is refused if those belong to
+///   several subscriptions.
 /// - An entry of [`Letters::list`](super::Letters::list) selects it in that subscription and
 ///   partition only. This is the only way to select records without a key.
 ///

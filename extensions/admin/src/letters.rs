@@ -13,8 +13,7 @@ use crate::refusal::Refusal;
 
 const ERRORS_MAX: usize = 5;
 
-/// The groups with unfinished dead letters, each with its log. Subscriptions can share a log, and an action
-/// must not touch the entries of another.
+/// The groups with unfinished dead letters, each with its log.
 pub(crate) async fn list(handle: &Handle) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
     list_with_error(handle, None).await
 }
@@ -30,8 +29,7 @@ pub(crate) async fn list_with_error(
     for log in logs {
         let view = text.map_or_else(|| log.clone(), |text| log.with_error(text));
         let entries = view.list().await.map_err(Refusal::of_control)?.into_iter();
-        let own = entries.filter(|it| *it.origin.subscription == *handle.subscription());
-        groups.extend(own.map(|entry| (log.clone(), entry)));
+        groups.extend(entries.map(|entry| (log.clone(), entry)));
     }
     Ok(groups)
 }

@@ -115,3 +115,38 @@ fn a_discard_names_the_sources_if_a_key_has_records_from_several() {
     let reply = folder.ok("parked discard --log parked a --yes");
     assert!(sources.iter().all(|part| reply.contains(part)), "{reply}");
 }
+
+#[test]
+fn a_command_changes_the_records_of_only_one_subscription() {
+    let folder = Folder::new();
+    folder.send("orders", &[("a", "bad")]);
+    let log = folder.open("orders");
+    for name in ["計上", "配送"] {
+        let builder = block_on(log.subscribe_for_production(name)).unwrap().until_end();
+        block_on(builder.run(|_| async { Err(Failure::permanent("no such order")) })).unwrap();
+    }
+    block_on(log.close()).unwrap();
+    let list = || folder.run("parked list --log __-parked --json").column("subscription");
+    for command in ["discard a --yes", "discard --all --yes", "release a", "redrive a"] {
+        folder.run(&format!("parked {command} --log __-parked")).fails(&["--subscription"]);
+    }
+    assert_eq!(list(), ["計上", "配送"]);
+    folder.ok("parked discard a --yes --log __-parked --subscription 計上");
+    assert_eq!(list(), ["配送"]);
+}
+
+#[cfg(unix)]
+#[test]
+fn a_park_log_that_a_command_creates_is_as_private_as_its_source() {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    let folder = Folder::new();
+    folder.send("orders", &[("a", "1")]);
+    fs::set_permissions(folder.path("orders"), Permissions::from_mode(0o700)).unwrap();
+    folder.ok("init orders --subscription billing");
+    folder.ok("consume orders --subscription audit --park parked --until-end");
+    for log in ["billing-parked", "parked"] {
+        assert_eq!(folder.path(log).metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
+}

@@ -110,8 +110,8 @@ impl Handle {
 
     /// The dead-letter and park logs of this consumer's policies. Empty after it has stopped.
     ///
-    /// Another consumer may read other logs under the same subscription name, as two Kafka topics can share a group. The
-    /// handles neither list nor change its letters.
+    /// The handles cover only this consumer's letters: not those of another subscription that shares the log, nor those
+    /// of a consumer that reads other logs under the same name, as two Kafka topics can share a group.
     #[must_use]
     pub fn letters(&self) -> Vec<Letters> {
         let Some(engine) = self.engine() else { return Vec::new() };

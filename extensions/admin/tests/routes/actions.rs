@@ -168,6 +168,8 @@ fn a_discard_spares_another_subscription_in_the_same_park_log() {
     billing.send("a", "2");
     billing.wait_for_handled(&["2"]);
     audit.wait_for_dead_letters(2);
+    assert_eq!(block_on(billing.handle.letters()[0].discard_all()).unwrap(), 0);
+    assert_eq!(block_on(audit.handle.letters()[0].discard_all()).unwrap(), 2);
 }
 
 #[test]

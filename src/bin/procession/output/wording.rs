@@ -18,6 +18,8 @@ const fn remedy(remedy: Remedy) -> &'static str {
         Remedy::Tenants => "`tenant_separator`",
         Remedy::OAuthToken => "--oauth-command",
         Remedy::Assignor => "`-X partition.assignment.strategy=NAME`",
+        Remedy::ParkRetention => "--park-retention",
+        Remedy::OneSubscription => "--subscription",
         _ => remedy.in_rust(),
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use procession::{GroupKey, GroupLetters, LetterKind, Offset, Partition};
+use procession::{GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition};
 
 use crate::location::{ClientArgs, Location, location_parser};
 use crate::output::{KeyName, names};
@@ -144,6 +144,9 @@ pub(crate) struct LetterLog {
     /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
     #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = location_parser())]
     pub(super) location: Location,
+    /// Select only the records of this subscription, if several share the log
+    #[arg(long, value_name = "NAME")]
+    pub(super) subscription: Option<String>,
     /// Select only the records that came from the topic or log of this name
     #[arg(long, value_name = "NAME")]
     pub(super) source: Option<String>,
@@ -152,6 +155,15 @@ pub(crate) struct LetterLog {
 }
 
 impl LetterLog {
+    /// The letters in `log` of the selected subscription, or of all.
+    pub(super) fn letters(&self, log: impl Log + 'static) -> Letters {
+        let all = Letters::new(log);
+        match &self.subscription {
+            Some(name) => all.of_subscription(name),
+            None => all,
+        }
+    }
+
     pub(super) fn selects(&self, entry: &GroupLetters) -> bool {
         self.source.is_none() || entry.source_name.as_deref() == self.source.as_deref()
     }

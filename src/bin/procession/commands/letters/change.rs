@@ -43,9 +43,10 @@ pub(super) async fn redrive(
     selection: &Selection,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let letters = Letters::new(log.clone());
+    let letters = at.letters(log.clone());
     let (list, left) =
-        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
+        redrivable(&letters, at, open::select_to_change(&letters, kind, at, selection).await?)
+            .await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
     Ok(Change::of(
@@ -61,19 +62,11 @@ pub(super) async fn redrive_newest(
     selection: &Selection,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let letters = Letters::new(log.clone());
+    let letters = at.letters(log.clone());
     let (list, left) =
-        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
+        redrivable(&letters, at, open::select_to_change(&letters, kind, at, selection).await?)
+            .await?;
     let first = &list[0];
-    // Another subscription may need every record.
-    if list.iter().any(|it| it.origin.subscription != first.origin.subscription) {
-        return Err(format!(
-            "nothing was redriven, because {} has records of several subscriptions; use \
-             `procession admin redrive --newest`, or `skip` the older records",
-            groups(&list)
-        )
-        .into());
-    }
     if list.iter().any(|it| it.group != first.group) {
         return Err("nothing was redriven, because several keys have this name; pass an `exact_key` of `list --json`".into());
     }
@@ -100,7 +93,7 @@ pub(super) async fn discard(
     yes: bool,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let list = open::select(&Letters::new(log.clone()), kind, at, selection).await?;
+    let list = open::select_to_change(&at.letters(log.clone()), kind, at, selection).await?;
     let total = records(&list);
     let group = groups(&list) + &several_sources(&list);
     let log = if yes {
@@ -113,7 +106,7 @@ pub(super) async fn discard(
         }
         open::for_writing(at).await?
     };
-    let letters = Letters::new(log.clone());
+    let letters = at.letters(log.clone());
     if !yes {
         // A consumer may have parked more records meanwhile.
         let current = letters.list().await?;
@@ -141,8 +134,8 @@ pub(super) async fn release(
     selection: &Selection,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let letters = Letters::new(log.clone());
-    let mut list = open::select(&letters, kind, at, selection).await?;
+    let letters = at.letters(log.clone());
+    let mut list = open::select_to_change(&letters, kind, at, selection).await?;
     let group = groups(&list);
     list.retain(|entry| entry.kind.holds());
     if list.is_empty() {
@@ -163,7 +156,7 @@ pub(super) async fn skip(
     place: (Partition, Offset),
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let letters = Letters::new(log.clone());
+    let letters = at.letters(log.clone());
     let (entry, letter) = find(&log, &letters, kind, at, place).await?;
     finish(letters.skip(place).await, &log).await?;
     Ok(Change::of_one(format!("{} will be skipped {}", source(&letter), on_redrive(entry))))
@@ -177,7 +170,7 @@ pub(super) async fn supersede(
     payload: Option<Vec<u8>>,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(at).await?;
-    let letters = Letters::new(log.clone());
+    let letters = at.letters(log.clone());
     let (entry, letter) = find(&log, &letters, kind, at, place).await?;
     let what = match &payload {
         Some(payload) => format!("a payload of {}", count(payload.len() as u64, "byte")),

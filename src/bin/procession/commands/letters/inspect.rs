@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
-use procession::{GroupLetters, Letter, Letters, Timestamp};
+use procession::{GroupLetters, Letter, Timestamp};
 
 use super::args::{Keys, Kind, LetterLog, Selection};
 use super::open;
@@ -21,7 +21,7 @@ pub(super) async fn list(
     selection: &Selection,
     json: bool,
 ) -> Result<String, CliError> {
-    let letters = Letters::new(open::read_only(at).await?);
+    let letters = at.letters(open::read_only(at).await?);
     let list = open::select(&letters, kind, at, selection).await?;
     Ok(print_groups(at, selection, &list, json))
 }
@@ -33,9 +33,10 @@ pub(super) async fn plan_redrive(
     selection: &Selection,
     json: bool,
 ) -> Result<String, CliError> {
-    let letters = Letters::new(open::read_only(at).await?);
+    let letters = at.letters(open::read_only(at).await?);
     let (list, left) =
-        redrivable(&letters, at, open::select(&letters, kind, at, selection).await?).await?;
+        redrivable(&letters, at, open::select_to_change(&letters, kind, at, selection).await?)
+            .await?;
     let groups = print_groups(at, selection, &list, json);
     Ok(match json {
         true => groups,
@@ -106,7 +107,7 @@ pub(super) async fn show(
     selection: &Selection,
     json: bool,
 ) -> Result<String, CliError> {
-    let letters = Letters::new(open::read_only(at).await?);
+    let letters = at.letters(open::read_only(at).await?);
     let list = open::select(&letters, kind, at, selection).await?;
     let (mut lines, mut count) = (String::new(), 0);
     let mut table = Table::new([

@@ -34,6 +34,18 @@ pub(super) async fn for_writing(at: &LetterLog) -> Result<AnyLog, CliError> {
     open_for_writing(&at.location, &at.client.for_own_log(), IfMissing::Fail, if_locked).await
 }
 
+/// Like [`select`], but also fails if the groups belong to several subscriptions.
+pub(super) async fn select_to_change(
+    letters: &Letters,
+    kind: Kind,
+    at: &LetterLog,
+    selection: &Selection,
+) -> Result<Vec<GroupLetters>, CliError> {
+    let list = select(letters, kind, at, selection).await?;
+    letters.check_one_subscription(list.iter().map(|entry| &*entry.origin))?;
+    Ok(list)
+}
+
 /// The selected groups of this kind. Fails if there are none.
 pub(super) async fn select(
     letters: &Letters,
@@ -71,6 +83,9 @@ pub(super) async fn select(
             format!("no {} of {name} in this log", kind.plural())
         }
     };
+    if let Some(subscription) = &at.subscription {
+        message += &format!(" for the subscription {subscription:?}");
+    }
     if let Some(source) = &at.source {
         message += &format!(" from the source {source:?}");
     }
