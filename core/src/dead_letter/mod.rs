@@ -47,6 +47,7 @@ mod tenants;
 pub use admin::{GroupLetters, Letters, Placed};
 pub use expiry::LETTERS_SUBSCRIPTION;
 pub use letter::{LETTER_HEADER, Letter};
+pub use replaced::is_claim_in;
 pub use selector::Whose;
 
 pub(crate) use control::ControlRecord;

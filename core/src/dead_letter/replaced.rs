@@ -30,6 +30,13 @@ pub(crate) fn with_logs(claimed: Record, source: &dyn Log, letters: &dyn Log) ->
         .with_header(WRITTEN_TO_HEADER, letters.info().uuid.to_string())
 }
 
+/// Whether a consumer wrote this record to `log` to claim it as its dead-letter or park log. A claim that was copied from
+/// another log names that one.
+pub fn is_claim_in(log: &dyn Log, stored: &Stored) -> bool {
+    let written_to = text_of(stored, WRITTEN_TO_HEADER).and_then(log_of);
+    written_to.is_some_and(|uuid| uuid == log.info().uuid || Some(uuid) == log.former_uuid())
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replaced {
     /// The dead-letter log is a copy, in which no member has claimed the source.

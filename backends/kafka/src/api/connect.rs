@@ -14,7 +14,7 @@ use super::commands::with_grants;
 use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
 use super::partitioner::PartitionerCheck;
-use super::source_check::SourceCheck;
+use super::source_check::{SourceCheck, starts_with_claim};
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
 use crate::cluster::{
@@ -70,8 +70,8 @@ impl KafkaOptions {
     /// [`subscribe_matching`](Self::subscribe_matching).
     ///
     /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
-    /// topics are left out with a warning. An empty one cannot be recognized: a consumer of it stops with
-    /// [`Config`](ErrorKind::Config) at its first dead letter, and the next call leaves it out.
+    /// topics are left out with a warning. They are recognized by the claim that a consumer writes there when it
+    /// starts. If a topic gets one later, its consumer stops there with [`Config`](ErrorKind::Config).
     /// [`create`](Self::create) has no effect here.
     ///
     /// # Cancel safety
@@ -86,7 +86,8 @@ impl KafkaOptions {
         let all = spawn_blocking("connect to the matching topics", move || connect_to_all(self));
         let mut sources = Vec::new();
         for log in all.await? {
-            let holds_dead_letters = log.0.source_check.holds_dead_letters(&log).await?;
+            let holds_dead_letters = starts_with_claim(&log).await?;
+            log.0.source_check.enable();
             log.0.state.reader.close_client();
             if holds_dead_letters {
                 tracing::warn!(

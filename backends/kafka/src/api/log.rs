@@ -308,11 +308,11 @@ impl Log for KafkaLog {
     fn has_barriers(&self, chunk: &Chunk) -> bool {
         let is_added = |original| chunk.partition.get() >= original;
         self.options().growth_barrier.is_some_and(is_added) && !chunk.records.is_empty()
-            || self.0.source_check.applies_to(chunk)
+            || self.0.source_check.refuses(self, chunk)
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        self.0.source_check.check(self, chunk).await?;
+        self.0.source_check.check(self, chunk)?;
         growth::barriers(&self.0.state, chunk).await
     }
 

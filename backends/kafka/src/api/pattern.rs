@@ -44,7 +44,8 @@ impl KafkaOptions {
     /// | Is deleted | [`Warning::LogRemoved`](procession_core::Warning::LogRemoved). Its running turns are cancelled, and the other topics continue |
     /// | Is deleted and created again | It is a new log: no progress, parked record or inbox entry of the old one applies. The member drains its partitions and joins again |
     /// | Begins with two underscores, or is a dead-letter, park, controls or overflow topic of this consumer | It never matches |
-    /// | Holds only the dead letters of other subscriptions | None of them runs, and it is removed with a warning |
+    /// | Is the dead-letter or park topic of another subscription | It is removed with a warning at that subscription's claim, which precedes its letters unless retention has deleted it |
+    /// | Holds dead letters that were copied to it | They run, as other records do |
     ///
     /// # Ordering
     /// Equal keys in different topics are separate groups. There is no order across topics.

@@ -113,7 +113,7 @@ fn a_compressing_producer_sends_what_fits_when_compressed() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_record_that_fits_only_when_compressed_is_dead_lettered() {
-    let (source, dead) = (create(&[]), create(&[]));
+    let (source, dead) = (create(&[]), create(&[("retention.ms", "-1")]));
     let topic = source.info().name.clone();
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", broker())
@@ -233,20 +233,18 @@ fn small_records_are_not_blamed_for_the_size_of_their_batch() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_pattern_leaves_out_dead_letter_and_park_topics() {
     let name = topic_name("orders");
-    let [source, parked, dead, _empty] = ["eu", "parked", "dead", "empty"].map(|suffix| {
+    let [source, parked, copies, _empty] = ["eu", "parked", "copies", "empty"].map(|suffix| {
         let options = KafkaLog::connect(broker(), format!("{name}-{suffix}"));
-        options.create(NonZeroU32::new(2).unwrap(), 1).connect_blocking().unwrap()
+        let options = options.create(NonZeroU32::MIN, 1).topic_config("retention.ms", "-1");
+        options.connect_blocking().unwrap()
     });
-    store(&dead, letter(Vec::new()));
-    store(&source, Record::new("a", "1"));
-    let consumer = source.subscribe(&*name).on_exhausted(Policy::park(parked.clone())).until_end();
-    block_on(consumer.run(|_| async { Err::<(), _>(Failure::permanent("invalid")) })).unwrap();
-    // A dead letter that was sent back with its headers does not make its topic a dead-letter topic.
-    store(&source, read_all(&parked).unwrap().into_iter().find(|it| it.key().is_some()).unwrap());
+    park_one(&source, &parked);
+    // A topic that holds nothing but a copy of a park topic is a source.
+    read_all(&parked).unwrap().into_iter().for_each(|record| store(&copies, record));
     let matching =
         |suffix| block_on(KafkaLog::connect(broker(), format!("{name}-{suffix}")).matching());
     let found: Vec<_> = matching(".*").unwrap().iter().map(|log| log.info().name.clone()).collect();
-    assert_eq!(found, [format!("{name}-empty"), format!("{name}-eu")]);
+    assert_eq!(found, ["copies", "empty", "eu"].map(|suffix| format!("{name}-{suffix}")));
     let error = matching("park.*").unwrap_err();
     assert!(error.to_string().contains("dead-letter or park"), "{error}");
 }
@@ -254,22 +252,20 @@ fn a_pattern_leaves_out_dead_letter_and_park_topics() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_dead_letter_topic_that_matched_while_it_was_empty_stops_its_consumer() {
-    for is_source in [true, false] {
-        let name = topic_name("late");
-        let options = KafkaLog::connect(broker(), name.clone());
-        options.clone().create(NonZeroU32::MIN, 1).connect_blocking().unwrap();
-        let log = block_on(options.matching()).unwrap().remove(0);
-        store(&log, letter(Vec::new()));
-        if is_source {
-            store(&log, Record::new("a", "1"));
-        }
-        let consumer = log.subscribe(&*name).until_end();
-        let result = block_on(consumer.run(|_| async { Ok::<_, Failure>(()) }));
-        if is_source {
-            assert_eq!(result.unwrap().records_done, 2);
-        } else {
-            let error = result.unwrap_err();
-            assert!(error.to_string().contains("while it was empty"), "{error}");
-        }
-    }
+    let options = options(&[("retention.ms", "-1")]);
+    let parked = options.clone().connect_blocking().unwrap();
+    let log = block_on(options.matching()).unwrap().remove(0);
+    park_one(&create(&[]), &parked);
+    let consumer = log.subscribe(topic_name("late")).until_end();
+    let result =
+        block_on(consumer.run(|_| async { Err::<(), _>(Failure::permanent("a letter has run")) }));
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Config);
+}
+
+/// Sends a record to `source`, and has a subscription park it.
+fn park_one(source: &KafkaLog, parked: &KafkaLog) {
+    store(source, Record::new("a", "1"));
+    let builder = source.subscribe(topic_name("parks")).on_exhausted(Policy::park(parked.clone()));
+    let run = builder.until_end().run(|_| async { Err::<(), _>(Failure::permanent("invalid")) });
+    assert_eq!(block_on(run).unwrap().records_parked, 1);
 }

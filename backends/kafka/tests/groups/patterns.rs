@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
 use procession_core::{
-    Budget, ConsumerBuilder, ErrorKind, Failure, GroupCondition, LETTER_HEADER, Policy, Record,
-    RecordId, Turn, Warning,
+    Budget, ConsumerBuilder, ErrorKind, Failure, GroupCondition, Letter, Log, Offset, Partition,
+    Policy, Record, RecordId, Turn, Want, Warning,
 };
 use procession_kafka::{KafkaLog, KafkaOptions, Protocol};
 
@@ -215,12 +215,41 @@ fn a_new_topic_takes_no_partition_away_and_a_foreign_park_topic_is_left_out() {
     topics.create("parked", 1, &[]);
     member.wait_for_partitions(2);
     assert_eq!(topics.seen.lock().unwrap().revocations, 0);
-    let letter = Record::new("key", "letter").with_header(LETTER_HEADER, "of another subscription");
-    block_on(topics.log("parked").producer().send(letter)).unwrap();
+    park_elsewhere(&topics.log("a"), topics.log("parked"));
     topics.expect_removed(&member, &["parked"]);
     topics.send("a", &["2"]);
     topics.expect(&member, "a", &["1", "2"]);
     assert_eq!(member.leave().records_done, 2);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_emptied_topic_runs_on_after_its_letters_were_copied_back() {
+    let (topics, others) = (Topics::new(), Topics::new());
+    topics.create("a", 1, &["1", "2", "3"]);
+    others.create("parked", 1, &[]);
+    let (source, parked) = (topics.log("a"), others.log("parked"));
+    park_elsewhere(&source, parked.clone());
+    let first = Partition::new(0);
+    block_on(topics.admin.trim(&topics.name("a"), first, Offset::new(3)));
+    let want = Want { partition: first, from: Offset::ZERO, max: Budget::MAX };
+    let stored = block_on(parked.read(&[want], Budget::MAX)).unwrap().remove(0).records;
+    let producer = source.producer();
+    for letter in stored.into_iter().filter(|stored| Letter::read(stored).is_some()) {
+        block_on(producer.send(letter.record)).unwrap();
+    }
+    let member = topics.run(topics.builder(topics.options()));
+    topics.expect(&member, "a", &["1", "2", "3"]);
+    topics.send("a", &["4"]);
+    topics.expect(&member, "a", &["1", "2", "3", "4"]);
+    member.leave();
+}
+
+/// Has another subscription park all records of `source`.
+fn park_elsewhere(source: &KafkaLog, parked: KafkaLog) {
+    let builder = source.subscribe(topic_name("other")).on_exhausted(Policy::park(parked));
+    let fail = |_| ready(Err::<(), _>(Failure::permanent("on purpose")));
+    block_on(builder.until_end().run(fail)).unwrap();
 }
 
 /// The backlog of an isolated key is read by name, outside the group.
