@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `RDKAFKA_SECURITY_PROTOCOL`, `RDKAFKA_SASL_USERNAME`, ... | That client property. TLS needs the feature `kafka-ssl` |
 //! | `CONSUMER_CONCURRENCY`, `CONSUMER_TURN_TIMEOUT`, ... | That setting of the consumer |
-//! | `PARK_RETENTION` | How long parked records are kept, such as `7d`, if the cluster refuses unlimited retention |
+//! | `PARK_RETENTION` | How long parked records are kept, such as `7d` or `unlimited`, if the cluster limits or hides that |
 //! | `ADMIN_PEERS` | The replicas, between commas, so that each shows the whole subscription: `http://billing-peers:3000/admin` |
 
 use std::io::{self, Stdout, Write};
@@ -52,8 +52,10 @@ async fn main() -> Result<(), BoxError> {
         }
     }
     if let Ok(time) = env::var("PARK_RETENTION") {
-        let time = humantime::parse_duration(&time).map_err(|e| format!("PARK_RETENTION: {e}"))?;
-        options = options.park_retention(time);
+        options = options.park_retention(match time.as_str() {
+            "unlimited" => Duration::MAX,
+            _ => humantime::parse_duration(&time).map_err(|e| format!("PARK_RETENTION: {e}"))?,
+        });
     }
     let settings = ConsumerSettings::from_env("CONSUMER_")?;
     let builder = options.await?.subscribe_for_production(group.as_str()).await?;
@@ -90,11 +92,12 @@ mod tests {
     #[tokio::test]
     async fn a_bad_amount_parks_only_its_order() -> Result<(), BoxError> {
         let cluster = rdkafka::mocking::MockCluster::new(1)?;
-        // The mock has no admin API, so the service cannot create its topics there.
+        // The mock has no admin API, so the service cannot create its topics there, or read their retention.
         for topic in ["orders", "billing-parked", "billing-controls", "billing-progress"] {
             cluster.create_topic(topic, 1, 1)?;
         }
-        let log = KafkaLog::connect(cluster.bootstrap_servers(), "orders").await?;
+        let options = KafkaLog::connect(cluster.bootstrap_servers(), "orders");
+        let log = options.park_retention(Duration::MAX).await?;
         for (order, cents) in [("order-7", "null"), ("order-8", "950"), ("order-7", "200")] {
             log.producer().send(Record::new(order, format!(r#"{{"cents":{cents}}}"#))).await?;
         }

@@ -108,8 +108,8 @@ pub trait Log: Send + Sync {
 
     /// When this log deletes records on its own, as far as the backend knows. Cheap.
     ///
-    /// A consumer checks its dead-letter and park logs at start: it warns about a time or size limit and
-    /// refuses compaction. It asks again after a read that lacks a record, so a backend whose policy can change should
+    /// A consumer checks its dead-letter and park logs at start: it refuses compaction, and limits that may delete
+    /// unfinished letters. It asks again after a read that lacks a record, so a backend whose policy can change should
     /// refresh it in such a read. The default reports no limit.
     fn cleanup_policy(&self) -> CleanupPolicy {
         CleanupPolicy::default()
@@ -399,6 +399,9 @@ pub struct CleanupPolicy {
     pub limits_each_partition: bool,
     /// The log could not determine its policy, so it may delete or compact whatever the other fields say.
     pub is_unknown: bool,
+    /// The time for which the user expects this log to keep dead letters and parked records; [`Duration::MAX`] is
+    /// unlimited. Without it, a consumer refuses such a log if it has a time limit or an unknown policy.
+    pub park_retention: Option<Duration>,
 }
 
 /// Records to append, each with its partition.

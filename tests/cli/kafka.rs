@@ -159,3 +159,24 @@ fn a_pause_of_a_sidecar_outside_its_group_has_the_right_exit_code() {
     let log = format!("kafka://{}/{}", variable("PROCESSION_KAFKA"), topic("outside"));
     crate::http::check_actions_from_outside(&Folder::new(), &log);
 }
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_park_topic_with_the_default_retention_is_used_only_once_that_is_accepted() {
+    let (folder, brokers, source) =
+        (Folder::new(), variable("PROCESSION_KAFKA"), topic("cli-limited"));
+    let options = KafkaLog::connect(&brokers, format!("{source}-week"));
+    options.create(NonZeroU32::MIN, 1).connect_blocking().unwrap();
+    let (log, park) =
+        (format!("kafka://{brokers}/{source}"), format!("kafka://{brokers}/{source}-week"));
+    folder.pipe("k\na\n", &format!("send {log} --key k")).ok();
+    let consume = |options: &str| {
+        let of = format!("--subscription {source} --park {park}");
+        folder.run(&format!("consume {log} {of} --until-end{options} --exec exit 65"))
+    };
+    consume("").fails(&["--park-retention"]);
+    consume(" --park-retention unlimited").fails(&["--park-retention"]);
+    assert_eq!(folder.ok(&format!("cat {park}")), "");
+    consume(" --park-retention 7d");
+    assert_eq!(folder.run(&format!("parked list --log {park} --json")).column("key"), ["a"]);
+}

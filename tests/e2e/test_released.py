@@ -146,7 +146,7 @@ class Shared:
         self.is_configured = False
         self.sent = 0
         if backend == "kafka":
-            topics = run.kafka.new_topic(8), run.kafka.new_topic(1)
+            topics = run.kafka.new_topic(8), run.kafka.new_topic(1, "-parked") + "-parked"
             self.log, self.park = map(run.kafka.log, topics)
             self.options = ["-X", "session.timeout.ms=10000", "-X", "heartbeat.interval.ms=500"]
         elif backend == "postgres":

@@ -251,6 +251,7 @@ fn a_parked_record_uses_up_the_retention_of_its_log() {
     let (world, recorder) = (Virtual::new(), recorder());
     let mut cleanup = CleanupPolicy::default();
     cleanup.retain_for = Some(SECOND * 1_000);
+    cleanup.park_retention = cleanup.retain_for;
     let parked = Hooked::new(log_of(&world, 1, &[])).with_cleanup_policy(cleanup);
     let builder = subscribe(&world, &log_of(&world, 1, &["blocked"]), "expiring");
     let _guard = set_default_local_recorder(&recorder);

@@ -119,9 +119,7 @@ fn nothing_is_lost_or_reordered_and_everything_expires_in_the_end() {
                 assert!(done.windows(2).all(|pair| pair[1] <= pair[0] + 1), "{key}: {done:?}");
                 assert_eq!((done[0], done[done.len() - 1] + 1), (0, *sent), "{key}: {done:?}");
             }
-            let is_about_retention = |it: &Warning| {
-                matches!(it, Warning::DeadLettersLost { .. } | Warning::DeadLetterRetention { .. })
-            };
+            let is_about_retention = |it: &Warning| matches!(it, Warning::DeadLettersLost { .. });
             assert!(!shop.warnings.lock().unwrap().iter().any(is_about_retention));
         }
         let world = &shops[0].0.world;

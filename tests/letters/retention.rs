@@ -3,7 +3,9 @@
 use std::time::UNIX_EPOCH;
 
 use futures::executor::block_on;
-use procession::{CleanupPolicy, ErrorKind, Handle, Letters, Offset, Partition, Policy, Warning};
+use procession::{
+    CleanupPolicy, ErrorKind, FileLog, Handle, Letters, Offset, Partition, Policy, Warning,
+};
 use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, beside, ms};
@@ -93,6 +95,7 @@ fn limited(shop: &Shop) -> (MemoryLog, Hooked<MemoryLog>) {
     let log = MemoryLog::builder().partitions(1).clock(clock).build().unwrap();
     let mut policy = CleanupPolicy::default();
     policy.retain_for = Some(ms(1_000_000));
+    policy.park_retention = policy.retain_for;
     (log.clone(), Hooked::new(log).with_cleanup_policy(policy))
 }
 
@@ -177,4 +180,14 @@ fn a_running_consumer_reports_once_that_a_parked_record_was_deleted() {
         assert_eq!(losses(), 1);
         handle.request_shutdown();
     });
+}
+
+#[test]
+fn a_file_log_whose_retention_deletes_unfinished_letters_gets_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = FileLog::open(folder.path()).retain_for(ms(1000)).trim_unfinished(true);
+    let (shop, log) = (Shop::new(&["a:0"]), options.open_blocking().unwrap());
+    let error = shop.run(Policy::dead_letter(log.clone())).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert_eq!(block_on(Letters::new(log).list()).unwrap(), []);
 }

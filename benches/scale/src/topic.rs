@@ -36,6 +36,8 @@ impl Topic {
         let mut created = partitions.min(PARTITIONS_PER_REQUEST);
         let message_bytes = (payload_bytes + DEFAULT_MESSAGE_BYTES).to_string();
         let mut new = NewTopic::new(&name, created.try_into()?, TopicReplication::Fixed(1));
+        // A park topic needs it, and the run deletes its topics.
+        new = new.set("retention.ms", "-1");
         if payload_bytes > DEFAULT_MESSAGE_BYTES {
             new = new.set("max.message.bytes", &message_bytes);
         }

@@ -30,6 +30,7 @@ mod fuzz;
 mod heads;
 mod heard;
 mod index;
+mod keeping;
 mod letter;
 mod load;
 mod passed;
@@ -55,6 +56,7 @@ pub(crate) use control::ControlRecord;
 pub(crate) use control::Target as CommandTarget;
 pub(crate) use expiry::{Needed, retention_store};
 pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, finished_records};
+pub(crate) use keeping::time_limit;
 pub(crate) use letter::Cause;
 pub(crate) use load::{
     HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,

@@ -26,11 +26,12 @@ class KafkaTool {
             switch (args[1]) {
                 case "create" -> {
                     var topics = rest.stream().map(it -> new NewTopic(it, Integer.parseInt(args[2]), (short) 1));
-                    admin.createTopics(topics.toList()).all().get();
+                    admin.createTopics(topics.map(KafkaTool::withRetention).toList()).all().get();
                 }
                 case "place" -> {
                     var nodes = Arrays.stream(args[2].split(",")).map(Integer::valueOf).toList();
-                    admin.createTopics(rest.stream().map(it -> new NewTopic(it, Map.of(0, nodes))).toList()).all().get();
+                    var topics = rest.stream().map(it -> new NewTopic(it, Map.of(0, nodes)));
+                    admin.createTopics(topics.map(KafkaTool::withRetention).toList()).all().get();
                 }
                 case "delete" -> admin.deleteTopics(List.of(args[2])).all().get();
                 case "elect" -> {
@@ -72,5 +73,10 @@ class KafkaTool {
                     || consumer.assignment().stream().anyMatch(it -> consumer.currentLag(it).orElse(1) > 0));
             consumer.commitSync();
         }
+    }
+
+    /** A consumer refuses a park topic with the default retention. */
+    static NewTopic withRetention(NewTopic topic) {
+        return topic.name().endsWith("-parked") ? topic.configs(Map.of("retention.ms", "-1")) : topic;
     }
 }

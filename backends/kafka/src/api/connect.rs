@@ -188,7 +188,7 @@ fn open_topic(
         }
     };
     let limits = Limits::new(&options.settings, topic_bytes);
-    let cleanup = described.map(|topic| topic.cleanup_policy(options.assumed_retention));
+    let cleanup = described.map(|topic| topic.cleanup_policy());
     let ask = || {
         let ids = identify(&metadata_client, &[&options.topic], deadline);
         ids.map(|ids| ids[0]).map_err(|code| from_code(operation.clone(), code))

@@ -145,7 +145,7 @@ async fn open<'a>(
 ) -> Result<Option<&'a CommitCopies>, Error> {
     if !opened.contains_key(subscription) {
         let name = Role::Controls.log_name(subscription);
-        let log = match source.options().for_own_topic(Role::Controls, name).await {
+        let log = match source.options().for_own_topic(name).await {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
                 return Ok(None);
             }

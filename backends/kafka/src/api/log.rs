@@ -211,10 +211,7 @@ impl KafkaLog {
                 let operation = format!("read the cleanup policy of topic \"{}\"", self.topic());
                 return Err(from_code(operation, code));
             }
-            described => {
-                let assumed = self.options().assumed_retention;
-                *lock(&self.0.cleanup) = described.map(|topic| topic.cleanup_policy(assumed));
-            }
+            described => *lock(&self.0.cleanup) = described.map(|topic| topic.cleanup_policy()),
         }
         *lock(&self.0.cleanup_read_at) = Some(started);
         Ok(())
@@ -243,11 +240,10 @@ impl Log for KafkaLog {
                     self.topic()
                 );
             }
-            let mut assumed = CleanupPolicy::default();
-            assumed.retain_for = self.options().assumed_retention;
-            assumed
+            CleanupPolicy::default()
         });
-        policy.is_unknown = cleanup.is_err();
+        policy.is_unknown |= cleanup.is_err();
+        policy.park_retention = self.options().park_retention;
         policy.limits_each_partition = policy.retain_bytes.is_some();
         policy
     }

@@ -39,8 +39,7 @@ impl TopicConfig {
         self.get("max.message.bytes")?.parse().ok()
     }
 
-    /// `assumed` is the time limit if the brokers do not report one, not even "unlimited".
-    pub(crate) fn cleanup_policy(&self, assumed: Option<Duration>) -> CleanupPolicy {
+    pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
         let policies = self.get("cleanup.policy").unwrap_or("delete");
         // Both -1 and `Long.MAX_VALUE` are used for "unlimited".
         let limit = |name: &str| {
@@ -50,10 +49,8 @@ impl TopicConfig {
         let mut policy = CleanupPolicy::default();
         policy.compacts = policies.contains("compact");
         if policies.contains("delete") {
-            policy.retain_for = match self.number("retention.ms") {
-                Some(_) => limit("retention.ms").map(Duration::from_millis),
-                None => assumed,
-            };
+            policy.is_unknown = self.number("retention.ms").is_none();
+            policy.retain_for = limit("retention.ms").map(Duration::from_millis);
             policy.retain_bytes = limit("retention.bytes");
         }
         policy

@@ -6,7 +6,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::production::Role;
 use procession_core::{BoxError, Error, ErrorKind, Router};
 
 use super::client::canonical;
@@ -51,8 +50,8 @@ use crate::router::{Murmur2, splits_partitions};
 /// | Check retention, compaction and the size limit | The source, and the park, controls and progress topics | DescribeConfigs |
 /// | Read the session under [`Protocol::Consumer`] | The consumer group | DescribeConfigs |
 ///
-/// A client also works without DescribeConfigs. It then warns once, accepts a topic that loses parked records, and
-/// assumes a session of 45 s.
+/// A client also works without DescribeConfigs. It then warns once, needs
+/// [`park_retention`](Self::park_retention) for a dead-letter or park topic, and assumes a session of 45 s.
 ///
 /// # Rejected credentials
 /// When a broker rejects the credentials, sends and reads fail with `Denied` within seconds. A
@@ -77,8 +76,6 @@ pub struct KafkaOptions {
     /// The partition count before the topic grew. Not zero once the options are checked.
     pub(crate) growth_barrier: Option<u32>,
     pub(crate) park_retention: Option<Duration>,
-    /// The retention of this topic, if the brokers do not report it.
-    pub(crate) assumed_retention: Option<Duration>,
 }
 
 impl KafkaOptions {
@@ -96,7 +93,6 @@ impl KafkaOptions {
             connect_within: Duration::from_secs(10),
             growth_barrier: None,
             park_retention: None,
-            assumed_retention: None,
         }
     }
 
@@ -190,7 +186,7 @@ impl KafkaOptions {
     }
 
     /// Sets a Kafka topic property for the topic that [`create`](Self::create) creates. An existing
-    /// topic is not changed. A dead-letter or park topic should have unlimited retention:
+    /// topic is not changed. A dead-letter or park topic needs unlimited retention:
     ///
     /// ```no_run
     /// # use std::num::NonZeroU32;
@@ -291,16 +287,16 @@ impl KafkaOptions {
         self
     }
 
-    /// Accepts a park topic that deletes records after this time, for brokers that do not allow unlimited retention.
-    /// Set it on the source of [`subscribe_for_production`](crate::KafkaLog::subscribe_for_production), which otherwise
-    /// refuses such a topic.
+    /// States how long a dead-letter or park topic keeps records; [`Duration::MAX`] is unlimited. Without it, a consumer
+    /// refuses such a topic if it has a time limit, or if its retention cannot be read. Set it on that topic, or on the
+    /// source of [`subscribe_for_production`](crate::KafkaLog::subscribe_for_production).
     ///
     /// **A parked record that is not redriven in time is lost.** The consumer warns when one has used half of the time.
     /// After its deletion, the consumer stops at the next claim or redrive.
     ///
-    /// A new park topic gets this `retention.ms`, and an existing one must have at least that. A limit in bytes is
-    /// still refused. If the topic's properties cannot be read, the consumer assumes this retention. Connecting fails
-    /// if it is below a millisecond.
+    /// The topic must have at least this `retention.ms`, and `subscribe_for_production` creates it with that. A limit in
+    /// bytes is still refused. If the topic's properties cannot be read, the consumer assumes this retention. Connecting
+    /// fails if it is below a millisecond.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -317,12 +313,11 @@ impl KafkaOptions {
     }
 
     /// The same connection, for a topic that belongs to a subscription.
-    pub(crate) fn for_own_topic(&self, role: Role, topic: String) -> Self {
+    pub(crate) fn for_own_topic(&self, topic: String) -> Self {
         let mut options = self.clone().topic(topic);
         options.create = None;
         options.topic_config.clear();
         options.growth_barrier = None;
-        options.assumed_retention = self.park_retention.filter(|_| role == Role::Parked);
         // The topic would get the brokers' default retention, which deletes parked records and pauses.
         options.settings.forbid_auto_create();
         options
@@ -432,7 +427,7 @@ mod tests {
         let plain = KafkaOptions::new("127.0.0.1:1".to_owned(), "topic".to_owned());
         let creating = plain.clone().set(crate::config::AUTO_CREATE, "true");
         for (source, shares) in [(plain, true), (creating, false)] {
-            let own = source.for_own_topic(Role::Controls, "own".to_owned()).settings;
+            let own = source.for_own_topic("own".to_owned()).settings;
             assert_eq!(own.client(&[], &[]).get(crate::config::AUTO_CREATE), Some("false"));
             assert_eq!(own.is_same(&source.settings), shares);
         }

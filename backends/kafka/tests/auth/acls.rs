@@ -5,8 +5,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::executor::block_on;
-use procession_core::production::Setup;
-use procession_core::{Batch, Budget, Error, ErrorKind, Log, Partition, Policy, Record, Turn};
+use procession_core::{
+    Batch, Budget, Error, ErrorKind, Failure, Log, Offset, Partition, Policy, Position, Record,
+    Turn,
+};
 use procession_kafka::KafkaOptions;
 
 use crate::support::{Admin, broker, collect_logs, take_logs, topic_name};
@@ -41,7 +43,10 @@ fn a_consumer_without_describe_configs_logs_that_once() {
     collect_logs();
     let topics = [(); 4].map(|()| minimal_topic(&[]));
     // Logs with the same properties share the warning, so these must differ from those of other tests.
-    let connect = |topic: &String| options(topic).set("client.rack", &topics[0]).connect_blocking();
+    let connect = |topic: &String| {
+        let options = options(topic).set("client.rack", &topics[0]);
+        options.park_retention(Duration::MAX).connect_blocking()
+    };
     let [source, park, controls, progress] = topics.each_ref().map(|it| connect(it).unwrap());
     block_on(source.producer().send(Record::new("a", "1"))).unwrap();
     let builder = source.subscribe(topic_name("minimal")).on_exhausted(Policy::park(park));
@@ -57,7 +62,8 @@ fn a_consumer_without_describe_configs_logs_that_once() {
 fn without_describe_configs_the_production_call_names_what_each_topic_needs() {
     collect_logs();
     let name = minimal_topic(&[]);
-    let source = options(&name).set("client.rack", &name).connect_blocking().unwrap();
+    let source = options(&name).set("client.rack", &name).park_retention(Duration::MAX);
+    let source = source.connect_blocking().unwrap();
     let error = block_on(source.subscribe_for_production(&*name)).unwrap_err().to_string();
     assert!(error.contains("max.message.bytes=1114124 is a guess"), "{error}");
     let (user, read) = ("--add --allow-principal User:writer", "--operation Read");
@@ -91,17 +97,26 @@ fn without_describe_configs_the_production_call_names_what_each_topic_needs() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn without_describe_configs_the_park_log_reports_the_accepted_retention() {
+fn without_describe_configs_nothing_is_parked_until_the_retention_is_stated() {
     let name = minimal_topic(&[]);
     for role in ["parked", "controls", "progress"] {
         block_on(Admin::new(&broker()).create(&format!("{name}-{role}"), 1, &[]));
     }
-    let week = Duration::from_secs(7 * 24 * 3600);
-    let source = options(&name).set("client.rack", &name).park_retention(week);
+    let source = options(&name).connect_blocking().unwrap();
+    let parked = options(&format!("{name}-parked")).connect_blocking().unwrap();
+    block_on(source.producer().send(Record::new("a", "1"))).unwrap();
+    let fail = |_| async { Err::<(), _>(Failure::permanent("invalid")) };
+    let plain = source.subscribe(&*name).on_exhausted(Policy::park(parked.clone())).until_end();
+    assert_eq!(promptly(plain.run(fail)).unwrap_err().kind(), ErrorKind::Config);
+    let refused = block_on(source.subscribe_for_production(&*name)).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Config);
+    assert_eq!(block_on(parked.ends(Position::End)).unwrap(), [Offset::ZERO]);
+
+    let source = options(&name).park_retention(Duration::from_secs(3600));
     let source = source.connect_blocking().unwrap();
-    let own = block_on(source.set_up(&[], &mut Setup::new(&*name).unwrap())).unwrap().unwrap();
-    assert_eq!(own.map(|log| log.cleanup_policy().retain_for), [Some(week), None, None]);
     assert_eq!(source.cleanup_policy().retain_for, None);
+    let builder = block_on(source.subscribe_for_production(&*name)).unwrap();
+    assert_eq!(promptly(builder.until_end().run(fail)).unwrap().records_parked, 1);
 }
 
 /// The user has no right on the group id of the client that reads the backlog.
@@ -137,8 +152,8 @@ fn an_existing_topic_needs_no_create_right() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_compacted_park_topic_is_named_without_describe_configs() {
     let source = options(&minimal_topic(&[])).connect_blocking().unwrap();
-    let park =
-        options(&minimal_topic(&[("cleanup.policy", "compact")])).connect_blocking().unwrap();
+    let park = options(&minimal_topic(&[("cleanup.policy", "compact")]));
+    let park = park.park_retention(Duration::MAX).connect_blocking().unwrap();
     block_on(source.producer().send(Record::new("a", "1"))).unwrap();
     let consumer = source.subscribe(topic_name("minimal")).on_exhausted(Policy::park(park));
     let error = promptly(consumer.until_end().run(|_| async { Ok::<_, Error>(()) })).unwrap_err();

@@ -81,7 +81,8 @@ fn throttling_is_retryable_for_sends_and_reads() {
 fn a_throttled_dead_letter_is_written_again() {
     let (cluster, log) = setup(|options| options);
     cluster.create("dead", 1);
-    let dead = KafkaLog::connect(cluster.brokers(), "dead").connect_blocking().unwrap();
+    let dead = KafkaLog::connect(cluster.brokers(), "dead").park_retention(Duration::MAX);
+    let dead = dead.connect_blocking().unwrap();
     // The claim's record, and then the dead letter.
     let errors = [THROTTLED, Answer::RD_KAFKA_RESP_ERR_NO_ERROR, THROTTLED];
     cluster.faults().request_errors(Api::Produce, &errors);

@@ -1,4 +1,4 @@
-//! Park topics with the broker's default settings: offset resets, retention and compaction.
+//! Park topics: offset resets, retention and compaction.
 
 use std::future::ready;
 use std::num::NonZeroU32;
@@ -37,6 +37,7 @@ impl Topics {
             }
             KafkaLog::connect(&brokers, name).create(NonZeroU32::MIN, 1).connect_blocking().unwrap()
         };
+        let parked = if parked.is_empty() { &[("retention.ms", "-1")] } else { parked };
         let (source, parked) = (topic("source", source), topic("parked", parked));
         Self {
             brokers,
@@ -45,6 +46,12 @@ impl Topics {
             subscription: topic_name("group"),
             warnings: Arc::default(),
         }
+    }
+
+    /// Connects to the park topic again, and states its retention.
+    fn accept(&mut self, retention: Duration) {
+        let options = KafkaLog::connect(&self.brokers, &self.parked.info().name);
+        self.parked = options.park_retention(retention).connect_blocking().unwrap();
     }
 
     fn send(&self, records: impl IntoIterator<Item = Record>) {
@@ -133,7 +140,29 @@ fn a_parked_record_that_was_compacted_away_survives_an_offset_reset() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn default_retention_is_reported_and_a_loss_stops_the_consumer() {
+fn a_topic_with_the_default_retention_gets_no_letter_until_that_limit_is_accepted() {
+    const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+    let mut topics = Topics::new(&[], &[]);
+    let options = KafkaLog::connect(&topics.brokers, topic_name("default"));
+    topics.parked = options.create(NonZeroU32::MIN, 1).connect_blocking().unwrap();
+    topics.send([Record::new("key", "old")]);
+    for policy in [Policy::park, Policy::cascade, Policy::dead_letter] {
+        let builder = topics.builder().on_exhausted(policy(topics.parked.clone()));
+        assert_eq!(run(builder, &[0]).unwrap_err().kind(), ErrorKind::Config);
+    }
+    for too_long in [WEEK * 2, Duration::MAX] {
+        topics.accept(too_long);
+        assert_eq!(run(topics.builder(), &[0]).unwrap_err().kind(), ErrorKind::Config);
+    }
+    assert_eq!(read(&topics.parked), []);
+    topics.accept(WEEK);
+    run(topics.builder(), &[0]).unwrap();
+    assert_eq!(topics.redrive()[0].payload(), b"old");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_loss_of_parked_records_stops_the_consumer() {
     let topics = Topics::new(&[], &[]);
     topics.send([Record::new("key", "old")]);
     run(topics.builder(), &[0]).unwrap();
@@ -142,14 +171,13 @@ fn default_retention_is_reported_and_a_loss_stops_the_consumer() {
     topics.send([Record::new("key", "new")]);
     assert_eq!(run(topics.builder(), &[]).unwrap_err().kind(), ErrorKind::Trimmed);
     assert_eq!(run(topics.builder().abandon_letters(), &[]).unwrap().len(), 1);
-    let first = topics.warnings.lock().unwrap().remove(0);
-    assert!(first.contains("retention") && first.contains("604800s"), "{first}");
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_parked_record_is_reported_before_the_broker_deletes_it_and_its_loss_stops_the_consumer() {
-    let topics = Topics::new(&[], &[("retention.ms", "6000")]);
+    let mut topics = Topics::new(&[], &[("retention.ms", "6000")]);
+    topics.accept(Duration::from_secs(6));
     topics.send([Record::new("key", "old")]);
     let member = Member::start(topics.builder().build().unwrap(), |consumer| {
         block_on(consumer.run_local(async |_| Err::<(), _>(Failure::permanent("rejected"))))

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use procession::{CircuitBreaker, ConsumerBuilder, Failure, Log, Policy, Warning};
+use procession::{CircuitBreaker, ConsumerBuilder, Failure, Log, Policy};
 use serde::{Deserialize, Serialize};
 
 use super::work::work;
@@ -43,12 +43,7 @@ pub(crate) async fn run(
     let builder = builder
         .circuit_breaker(CircuitBreaker::default())
         .on_exhausted(Policy::park(park_log))
-        .on_warning(move |warning| {
-            // That one is about the set-up of the park topic.
-            if !matches!(warning, Warning::DeadLetterRetention { .. }) {
-                counter.fetch_add(1, Relaxed);
-            }
-        })
+        .on_warning(move |_| _ = counter.fetch_add(1, Relaxed))
         .until_end();
     let (audit, first_turn) = (&Audit::new(workload), &OnceCell::new());
     let (outage, violation) = (&(BEFORE..BEFORE + duration), &RefCell::new(None));

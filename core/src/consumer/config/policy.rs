@@ -47,8 +47,8 @@ use crate::types::LetterKind;
 ///
 /// | Situation | Result |
 /// |---|---|
-/// | A time or size limit may remove unfinished letters | `Warning::DeadLetterRetention` at start |
-/// | The topic is compacted | A `Config` error at start |
+/// | The topic has a time limit, as Kafka's default of 7 days, or its retention cannot be read | A `Config` error at start, unless its `KafkaOptions::park_retention` states the retention |
+/// | The topic has a size limit or is compacted, or the log has `trim_unfinished` | A `Config` error at start |
 /// | Dead letters were deleted | `Warning::DeadLettersLost` at the next claim or redrive |
 /// | Parked or cascaded records were deleted, or the log was restored from an older backup | The group stays held. The next claim or redrive stops the consumer with `Trimmed`; see `ConsumerBuilder::abandon_letters` |
 #[derive(Clone, Default)]

@@ -120,7 +120,6 @@ impl<'a> WarningFields<'a> {
             Warning::ProgressFull { .. } => plain("progress_full"),
             Warning::HeldBack { .. } => plain("held_back"),
             Warning::LettersRefused { .. } => plain("letters_refused"),
-            Warning::DeadLetterRetention { .. } => plain("dead_letter_retention"),
             Warning::SourceCompacted { .. } => plain("source_compacted"),
             Warning::OffsetsRestored { .. } => plain("offsets_restored"),
             Warning::OverflowRetention { .. } => plain("overflow_retention"),

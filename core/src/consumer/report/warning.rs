@@ -106,20 +106,6 @@ pub enum Warning {
         /// The time until the log may delete the record.
         expires_in: Duration,
     },
-    /// A dead-letter or park log has limited retention, so it can delete records before they are redriven.
-    /// Reported at start.
-    ///
-    /// Remedy: Remove the limit. On Kafka, set `retention.ms=-1` and `retention.bytes=-1`. If a time limit must
-    /// stay, act on `ParkRetentionNear`.
-    #[non_exhaustive]
-    DeadLetterRetention {
-        /// The name of the log.
-        log: String,
-        /// Its time limit.
-        retain_for: Option<Duration>,
-        /// Its size limit.
-        retain_bytes: Option<u64>,
-    },
     /// Dead letters were deleted from their log before they were redriven or discarded. For parked and cascaded
     /// records, the next claim or redrive stops the consumer, unless
     /// [`abandon_letters`](crate::ConsumerBuilder::abandon_letters) is set.
@@ -902,7 +888,6 @@ impl Warning {
             | Self::PartitionWaits { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
-            | Self::DeadLetterRetention { .. }
             | Self::DeadLetterIndexLarge { .. }
             | Self::SourceCompacted { .. }
             | Self::OverflowRetention { .. }

@@ -228,15 +228,6 @@ impl fmt::Display for Warning {
                 "cannot write to dead-letter log \"{log}\", so the keys of failed records \
                  wait: {error}"
             ),
-            Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
-                let limits = describe_limits(*retain_for, *retain_bytes);
-                write!(
-                    f,
-                    "dead-letter log \"{log}\" has limited retention ({limits}) and can delete records before \
-                     they are redriven; remove the limit (on Kafka: retention.ms=-1, retention.bytes=-1), or if a time \
-                     limit must stay, redrive within it"
-                )
-            }
             Self::SourceCompacted { log } => write!(
                 f,
                 "log \"{log}\" is compacted, and a restart cannot tell removed records from a changed `tenant` or \

@@ -229,6 +229,7 @@ fn a_redrive_of_all_keys_is_refused_if_their_records_have_expired() {
     let parked = MemoryLog::new(1);
     let mut cleanup = CleanupPolicy::default();
     cleanup.retain_for = Some(Duration::from_millis(1));
+    cleanup.park_retention = cleanup.retain_for;
     let app = App::with(Policy::park(Hooked::new(parked.clone()).with_cleanup_policy(cleanup)));
     let client = app.serve();
     assert_eq!(client.post("/api/redrive?all=true").ok()["dead_letters"], 0);

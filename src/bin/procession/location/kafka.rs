@@ -56,6 +56,9 @@ pub(crate) fn options(
     if let Some(bytes) = client.progress_bytes_max {
         options = options.progress_bytes_max(bytes);
     }
+    if let Some(time) = client.park_retention {
+        options = options.park_retention(time);
+    }
     clusters.insert(brokers.to_owned(), options.clone());
     Ok(options)
 }

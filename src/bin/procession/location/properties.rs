@@ -35,6 +35,9 @@ pub(crate) struct ClientArgs {
     /// The command consumes, and has no setting that overrides `auto.offset.reset`.
     #[arg(skip)]
     pub(crate) starts_at_earliest: bool,
+    /// The stated retention of the consumer's park and dead-letter topics.
+    #[arg(skip)]
+    pub(crate) park_retention: Option<std::time::Duration>,
     /// The log belongs to a subscription, as a park log does.
     #[arg(skip)]
     #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "it concerns only topics"))]

@@ -150,7 +150,7 @@ impl<'a> Run<'a> {
         for topic in Topic::ALL {
             broker.create(&topic.of(&name), topic.partitions(), topic.properties())?;
         }
-        broker.create(&letters_of(&name), PARTITIONS_OF_LETTERS, &[])?;
+        broker.create(&letters_of(&name), PARTITIONS_OF_LETTERS, &[("retention.ms", "-1")])?;
         broker.create(&overflow_of(&name), 1, &[])?;
         let letters = options(&broker.addresses, &letters_of(&name)).connect_blocking()?;
         let mut supervisor = Supervisor::new(folder, seed)?;

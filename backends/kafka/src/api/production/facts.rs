@@ -50,7 +50,11 @@ fn config(log: &KafkaLog) -> Result<TopicConfig, Code> {
     if why_unchecked(log).is_some() {
         return Ok(TopicConfig::default());
     }
-    describe(log.metadata_client(), log.topic(), Instant::now() + log.options().connect_within)
+    let deadline = Instant::now() + log.options().connect_within;
+    let config = describe(log.metadata_client(), log.topic(), deadline)?;
+    // The request may have timed out while the log connected.
+    *lock(&log.0.cleanup) = Ok(config.cleanup_policy());
+    Ok(config)
 }
 
 fn replicas(log: &KafkaLog, operation: &str) -> Result<Option<u16>, Error> {

@@ -75,7 +75,10 @@ impl Needs {
             record_bytes: 0,
             guesses_size: false,
             source_retain_ms: None,
-            park_retain_ms: park_retention.map_or(UNLIMITED, millis),
+            park_retain_ms: park_retention
+                .map(millis)
+                .filter(|ms| *ms < i64::MAX)
+                .unwrap_or(UNLIMITED),
         };
         for Facts { partitions, replicas, config, .. } in sources {
             needs.partitions = needs.partitions.max(*partitions);
@@ -85,7 +88,7 @@ impl Needs {
             needs.record_bytes =
                 needs.record_bytes.max(config.number(SIZE).unwrap_or(SIZE_DEFAULT));
             needs.guesses_size |= config.number(SIZE).is_none();
-            let retain_ms = config.cleanup_policy(None).retain_for.map(millis);
+            let retain_ms = config.cleanup_policy().retain_for.map(millis);
             needs.source_retain_ms = needs.source_retain_ms.max(retain_ms);
         }
         if let Some(replicas) = needs.replicas {
@@ -343,7 +346,7 @@ mod tests {
         assert_eq!(check(7 * DAY_MS - 1, "-1"), [Severity::Refuse]);
         assert_eq!(check(7 * DAY_MS, "1000000000"), [Severity::Refuse]);
         let longest = Needs::new(Role::Parked, &[], Some(Duration::MAX)).properties();
-        assert!(longest.contains(&(RETAIN_MS, i64::MAX.to_string())));
+        assert!(longest.contains(&(RETAIN_MS, UNLIMITED.to_string())));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use procession_core::production::{Past, Role, Setup};
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, Remedy};
 
 use super::coordinator::explain_silence;
 use super::creation::{Created, create_topic, is_collision, is_over_a_limit};
@@ -13,6 +13,7 @@ use super::pause;
 use crate::api::commands::Commands;
 use crate::api::log::KafkaLog;
 use crate::config::KafkaOptions;
+use crate::support::errors::kind_of;
 use crate::support::spawn_blocking;
 
 pub(super) struct Topic<'a> {
@@ -207,6 +208,15 @@ impl Topic<'_> {
             self.is_denied = true;
         } else if self.role == Role::Parked {
             setup.check_content(name, log).await;
+        }
+        let is_unknown = facts.config.cleanup_policy().is_unknown;
+        if self.role == Role::Parked && is_unknown && self.options.park_retention.is_none() {
+            setup.refuse(format!(
+                "the retention of topic {name:?} cannot be read, so it may delete parked records; grant \
+                 DescribeConfigs on it, or state its retention, even an unlimited one, with {}",
+                Remedy::ParkRetention
+            ));
+            self.is_denied |= why_unchecked(log).map(kind_of) == Some(ErrorKind::Denied);
         }
         let misfits = self.needs.misfits(&facts);
         for misfit in &misfits {

@@ -14,10 +14,10 @@ use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, PartitionIndex, Reconciler,
     Renames, Resolution, Retired, Survey, Uncovered, append_one, end_of, finished_records,
-    is_replaceable, passed_mark, read_next, resolve, restore_skipped, retention_store, retire,
-    retry_if_trimmed, unfinished_letters, with_logs, with_tenant_function,
+    is_replaceable, passed_mark, read_next, resolve, restore_skipped, retire, retry_if_trimmed,
+    time_limit, unfinished_letters, with_logs, with_tenant_function,
 };
-use crate::log::{Batch, CleanupPolicy, Log, Position};
+use crate::log::{Batch, Log, Position};
 use crate::membership::OutOfRange;
 use crate::production::AFTER_A_LOSS;
 use crate::runtime::BoxFuture;
@@ -35,19 +35,12 @@ pub(crate) enum Indexes {
     Conflict(Epoch),
 }
 
-/// Refuses a compacted dead-letter log and warns about one whose retention may remove unfinished letters.
+/// Refuses a dead-letter log that may delete unfinished letters, unless the user has accepted its time limit.
 pub(crate) fn check_cleanup(engine: &Engine) -> Result<(), Error> {
     for log in &engine.config.dead_letter_logs {
-        let CleanupPolicy { retain_for, retain_bytes, compacts, .. } = log.cleanup_policy();
-        let (is_protected, log) = (retention_store(&**log).is_some(), log.info().name.clone());
-        if compacts {
-            return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
-                "dead-letter log \"{log}\" uses compaction, which keeps only the last record of each key; \
-                 use a topic with cleanup.policy=delete"
-            )));
-        }
-        if !is_protected && (retain_for.is_some() || retain_bytes.is_some()) {
-            engine.warn(&Warning::DeadLetterRetention { log, retain_for, retain_bytes });
+        if let Err(why) = time_limit(&**log) {
+            let hint = format!("dead-letter log \"{}\" {why}", log.info().name);
+            return Err(engine.config.error(ErrorKind::Config).with_hint(hint));
         }
     }
     Ok(())

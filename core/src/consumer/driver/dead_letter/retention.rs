@@ -10,7 +10,7 @@ use crate::consumer::driver::wait::sleep;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::consumer::state::OldestHeld;
-use crate::dead_letter::{read_next, retention_store};
+use crate::dead_letter::{read_next, time_limit};
 use crate::log::Log;
 use crate::signal::Seen;
 use crate::types::{Claim, Offset, Timestamp};
@@ -27,9 +27,6 @@ const WARN_FROM_PERCENT: u8 = 50;
 /// Checks after each claim, and at an interval. Returns at once unless the log deletes unfinished records by age.
 pub(super) async fn retention_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
-    if retention_store(log).is_some() {
-        return;
-    }
     let mut check = Check {
         engine,
         number,
@@ -39,7 +36,8 @@ pub(super) async fn retention_loop(engine: &Engine, number: usize) {
         lost: HashSet::new(),
     };
     let mut seen = Seen::default();
-    while let Some(limit) = log.cleanup_policy().retain_for {
+    // A limit that was lowered since the start is no longer accepted, but still applies.
+    while let Some(limit) = time_limit(log).unwrap_or_else(|_| log.cleanup_policy().retain_for) {
         check.run(limit).await;
         let pause = (limit / 100).clamp(PAUSE_MIN, PAUSE_MAX);
         select(pin!(engine.claimed.changed(&mut seen)), pin!(sleep(engine, pause))).await;

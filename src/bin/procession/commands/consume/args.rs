@@ -90,6 +90,9 @@ pub(crate) struct Args {
     /// Move a failed record and the later ones of its key to this log [default with --exec or --http: NAME-parked, beside the source]
     #[arg(long, value_name = "LOG", value_parser = location_parser())]
     pub(super) park: Option<Location>,
+    /// The retention of a park or dead-letter topic, if it is limited or cannot be read: a time such as 7d, or `unlimited`
+    #[arg(long, value_name = "TIME", value_parser = retention)]
+    pub(super) park_retention: Option<Duration>,
     /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run
     #[arg(long)]
     pub(super) abandon_letters: bool,
@@ -115,4 +118,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     duration
         .filter(|it| !it.is_zero())
         .ok_or("expected a time above zero, such as 30s, 500ms or 5m")
+}
+
+/// Unlike a timeout, it needs a unit, which may be days.
+pub(crate) fn retention(text: &str) -> Result<Duration, &'static str> {
+    if text == "unlimited" {
+        return Ok(Duration::MAX);
+    }
+    let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() > 0);
+    time.ok_or("expected a time above zero, such as 12h or 7d, or `unlimited`")
 }

@@ -78,7 +78,7 @@ pub(super) struct Config {
     pub(super) fails_absent_keys: bool,
     pub(super) allow_split_groups: bool,
     pub(super) keep_newest: bool,
-    #[serde(deserialize_with = "timeout")]
+    #[serde(deserialize_with = "retention")]
     pub(super) park_retention: Option<Duration>,
     pub(super) park_when_full: Option<LogName>,
     pub(super) progress_bytes_max: Option<usize>,
@@ -224,6 +224,10 @@ fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Er
     let invalid =
         || D::Error::custom(r#"expected a duration above zero, such as "250ms" or "30s""#);
     limit.filter(|it| !it.is_zero()).map(Some).ok_or_else(invalid)
+}
+
+fn retention<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    super::retention(&String::deserialize(from)?).map(Some).map_err(D::Error::custom)
 }
 
 fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {

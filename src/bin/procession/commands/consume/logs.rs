@@ -21,7 +21,8 @@ impl<'a> Logs<'a> {
     pub(super) async fn open(args: &'a Args, config: &Config) -> Result<Self, CliError> {
         let if_locked =
             "Stop that process first, or read with `procession cat`, which needs no lock.";
-        if config.park_retention.is_some() {
+        let is_topic = |log: &LogName| matches!(log, LogName::At(Location::Kafka { .. }));
+        if config.park_retention.is_some() && !config.written_logs().any(is_topic) {
             args.log.check_park_retention("`park_retention`")?;
         }
         let mut logs = Self { args, sources: Vec::new(), others: Vec::new() };
@@ -74,11 +75,6 @@ impl<'a> Logs<'a> {
                 names.push((role, name.clone()));
             }
         }
-        if config.park_retention.is_some() && names.iter().all(|(role, _)| *role != Role::Parked) {
-            return Err("`park_retention` applies only to a park or dead-letter log that the file names with \
-                        `beside_source`; remove it, or name the log that way"
-                .into());
-        }
         if names.is_empty() && denied.is_empty() {
             return Ok(());
         }
@@ -88,10 +84,7 @@ impl<'a> Logs<'a> {
         };
         let mut sources: Vec<_> = self.sources.iter().filter_map(topic).collect();
         let mut setup = Setup::new(&*self.args.subscription)?;
-        let mut options = kafka_options(brokers, source_topic, &self.args.log.client)?;
-        if let Some(time) = config.park_retention {
-            options = options.park_retention(time);
-        }
+        let options = kafka_options(brokers, source_topic, &self.args.log.client)?;
         let topics = if config.creates_topics && denied.is_empty() {
             if sources.is_empty() {
                 // The new topics get the replication and the record size of those that the pattern has now.

@@ -22,7 +22,7 @@ use std::time::Duration;
 use procession::{Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Summary, Turn, Warning};
 use procession_core::Remedy;
 
-pub(crate) use self::args::{Args, duration};
+pub(crate) use self::args::{Args, duration, retention};
 use self::config::{Config, PolicyName};
 use self::exec::Commands;
 use self::http::{EventSettings, HttpSettings, Push};
@@ -47,7 +47,9 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
     config.concurrency = args.concurrency.or(config.concurrency);
     config.on_exhausted =
         args.park.clone().map(LogName::At).map(PolicyName::Park).or(config.on_exhausted);
+    config.park_retention = args.park_retention.or(config.park_retention);
     let client = &mut args.log.client;
+    client.park_retention = config.park_retention;
     client.starts_at_earliest = !config.has_start;
     client.progress_bytes_max = client.progress_bytes_max.or(config.progress_bytes_max);
     if let Some(format) = config.key_format.clone() {

@@ -31,12 +31,14 @@ pub(super) fn text(args: &Args) -> String {
         ),
         false => ("", "# "),
     };
-    let park_retention = args.park_retention.map_or_else(String::new, |time| {
-        format!(
+    let park_retention = match args.park_retention {
+        None => String::new(),
+        Some(Duration::MAX) => "park_retention = \"unlimited\"\n".to_owned(),
+        Some(time) => format!(
             "# The park topic deletes records after this time, so redrive them sooner.\npark_retention = \"{}\"\n",
             format_duration(time)
-        )
-    });
+        ),
+    };
     format!(
         r#"# Save this as procession.toml, and run{login}:
 #   procession consume {log} --subscription {name} --config procession.toml --http URL

@@ -10,7 +10,7 @@ use clap::builder::NonEmptyStringValueParser;
 use procession_core::production::Setup;
 
 use self::report::Report;
-use super::consume::duration;
+use super::consume::{duration, retention};
 use crate::error::CliError;
 use crate::location::LogArgs;
 use crate::output::{Output, note};
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// The longest time that a request or command may take, such as 8m; the other settings are fitted to it [default: 25s]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
-    /// On Kafka that limits retention, accept a park topic that deletes records after this time, such as 7d
+    /// On Kafka, the retention of the park topic, if it is limited or cannot be read: a time such as 7d, or `unlimited`
     #[arg(long, value_name = "TIME", value_parser = retention)]
     park_retention: Option<Duration>,
 }
@@ -57,10 +57,4 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         [] => Ok(()),
         _ => Err(setup.to_string().into()),
     }
-}
-
-/// Unlike a timeout, it needs a unit, which may be days.
-fn retention(text: &str) -> Result<Duration, &'static str> {
-    let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() > 0);
-    time.ok_or("expected a time above zero, such as 12h or 7d")
 }
