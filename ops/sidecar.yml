@@ -55,7 +55,7 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       containers:
         - name: procession
-          image: registry.example.com/procession:0.1.7
+          image: registry.example.com/procession:0.2.0
           # [::] accepts IPv4 too. On nodes whose kernel has no IPv6, use 0.0.0.0.
           args:
             - consume
