@@ -21,8 +21,10 @@ const SCRIPT: &str =
 fn a_parked_record_is_redriven_with_the_token_that_commands_do_not_see() {
     let dir = folder_with_log();
     let mut consumer = Consumer::start(consume(dir.path(), "127.0.0.1:0").env(VARIABLE, "secret"));
-    wait_until(|| consumer.request("GET /api/explain?key=a", "").contains(r#""state":"parked""#));
-    assert!(consumer.request("GET /metrics", "").starts_with("HTTP/1.1 200"));
+    let explain = |headers| consumer.request("GET /api/explain?key=a", headers);
+    wait_until(|| explain("Authorization: Bearer secret\r\n").contains(r#""state":"parked""#));
+    assert!(explain("").starts_with("HTTP/1.1 401"));
+    assert!(consumer.request("GET /metrics", "").starts_with("HTTP/1.1 401"));
 
     fs::write(dir.path().join("fixed"), "").unwrap();
     assert!(consumer.request("POST /api/redrive?key=a", "").starts_with("HTTP/1.1 401"));

@@ -70,12 +70,13 @@ impl<'a> Sidecar<'a> {
         find().unwrap()
     }
 
-    /// Needs `--admin`.
+    /// Needs `--admin`. Sends the token "secret".
     fn get(&self, path: &str) -> String {
         let mut stream =
             TcpStream::connect(self.wait_for("admin: http://").replace('/', "")).unwrap();
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer secret\r\nConnection: close\r\n\r\n"
+        );
         stream.write_all(request.as_bytes()).unwrap();
         io::read_to_string(stream).unwrap()
     }

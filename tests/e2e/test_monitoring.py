@@ -20,6 +20,7 @@ PARTITIONS = 32
 PARTITION = "messaging_destination_partition_id"
 VARIABLES = {"$subscription": ".+", "$log": ".+", "$__rate_interval": "30s"}
 # The example also has a parked group. Its outage and its hot key are too short to fire.
+TOKEN = "0123456789abcdef0123456789abcdef"
 EXPECTED_ALERTS = {
     "ProcessionPartitionStuck",
     "ProcessionGroupsHeld",
@@ -65,6 +66,7 @@ def test_only_the_stuck_partition_fires_and_every_panel_has_data(run: Run) -> No
     """Prometheus scrapes `incidents` with one hung key, its tenants of `--webhooks`, and `held_outbox`."""
     # A killed process leaves its temporary files behind.
     run.environment["TMPDIR"] = str(run.folder)
+    run.environment["PROCESSION_ADMIN_TOKEN"] = TOKEN
     incidents, admin = [run.example("incidents"), "--admin", "127.0.0.1:0"], r"admin: http://([^/]+)/"
     demo = run.start([*incidents, "--dir", str(run.folder / "demo"), "--hang", "--partitions", str(PARTITIONS)])
     relay = run.start([run.example("held_outbox")])
@@ -87,9 +89,10 @@ def prometheus_command(work: Path, targets: list[str], tenants: str) -> list[str
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [str(OPS / "alerts.yml")],
         "scrape_configs": [
-            {"job_name": "demo", "static_configs": [{"targets": targets}]},
+            {"job_name": "demo", "authorization": {"credentials": TOKEN}, "static_configs": [{"targets": targets}]},
             {
                 "job_name": "tenants",
+                "authorization": {"credentials": TOKEN},
                 "static_configs": [{"targets": [tenants]}],
                 "metric_relabel_configs": [only_waiting],
             },

@@ -133,24 +133,38 @@ def button(within: str, label: str) -> str:
     return f"{within}//button[.='{label}']"
 
 
+def unlock(browser: Browser, token: str) -> None:
+    """Enters the token, unless the tab has kept it for this page."""
+    if browser.post("/execute/sync", {"script": "return sessionStorage.length", "args": []}) == 0:
+        browser.click("//*[@id='unlock']")
+        browser.submit("token", token)
+        wait_until(lambda: "Locked" not in browser.text(HEALTH), "the page to accept the token", WAIT_SECONDS)
+
+
+def check_locked(browser: Browser, token: str) -> None:
+    """The page shows nothing until it has the right token."""
+    browser.wait_for_text(HEALTH, "Locked")
+    assert "archive" not in browser.text("//main"), "the page shows a consumer without the token"
+    browser.click("//*[@id='unlock']")
+    browser.submit("token", "wrong")
+    browser.wait_for_text("//*[@id='token-reason']", "The token is wrong")
+    browser.submit("token", token)
+
+
 def fix_cause(browser: Browser) -> None:
     """Creates the file that the error on the page names."""
     browser.wait_for_text(f"{EXPLANATION}//pre", "; create ")
     Path(browser.text(f"{EXPLANATION}//pre").split("; create ")[1]).touch()
 
 
-def check_html_key(browser: Browser, token: str) -> None:
-    """The key is text in the table, the explanation and the dialog. A discard needs the token and a confirmation."""
+def check_html_key(browser: Browser) -> None:
+    """The key is text in the table, the explanation and the dialog. A discard needs a confirmation."""
     browser.wait_for_text(GROUPS, HTML_KEY)
     browser.submit("key", HTML_KEY)
     browser.wait_for_text(STATE, "parked")
     browser.wait_for_text(f"{EXPLANATION}//pre", f"{HTML_KEY} has no applicant")
-    assert "Payload" not in browser.text(EXPLANATION), "the page shows a payload without the token"
 
     browser.click(button(EXPLANATION, "Discard"))
-    browser.submit("token", "wrong")
-    browser.wait_for_text("//*[@id='token-reason']", "The token is wrong")
-    browser.submit("token", token)
     browser.wait_for_text("//*[@id='confirm-text']", HTML_KEY)
     browser.click("//*[@id='confirm-cancel']")
     browser.wait_for_text(f"({EXPLANATION}//pre)[2]", HTML_KEY)
@@ -246,12 +260,12 @@ def test_held_outbox_keys_are_resolved(run: Run, browser: Browser) -> None:
     held, backlog = "//*[@id='outboxes-keys']", "//*[@id='outboxes']//tr[td[1]='orders']/td[3]"
     relay = run.start([run.example("held_outbox")])
     browser.post("/url", {"url": relay.printed(r"^admin: (\S+)\n")})
+    unlock(browser, relay.printed(r"^token: (\S+)\n"))
     browser.wait_for_text(held, "<b>order-8</b>")
     browser.wait_for_text(backlog, "4")
     browser.wait_for_text("//*[@id='versions-keys']", "Waits for version 1")
     browser.wait_for_text("//*[@id='versions-keys']", "no such owner")
     browser.click(button(f"{held}//tr[td[1]='order-7']", "Retry"))
-    browser.submit("token", relay.printed(r"^token: (\S+)\n"))
     browser.wait_for_text(TOAST, "Retry: requested for 1 record")
     for key, left in [("<b>order-8</b>", "2"), ("order-7", "0")]:
         browser.click(button(f"{held}//tr[td[1]='{key}']", "Discard"))
@@ -280,7 +294,7 @@ def check_timers(browser: Browser) -> None:
     browser.wait_for_text(note, "Showing the first 1 of 1")
 
 
-def check_failing_tenant(browser: Browser, cause: Path, token: str) -> None:
+def check_failing_tenant(browser: Browser, cause: Path) -> None:
     """The overview is not green, and leads to the tenant. One more click redrives all its keys."""
     row = "//*[@id='consumers']//tr[td[1]='webhooks']"
     browser.wait_for_text(row, "dead letters")
@@ -297,7 +311,6 @@ def check_failing_tenant(browser: Browser, cause: Path, token: str) -> None:
     ), "the keys of a tenant are not grouped, or its name was parsed as HTML"
     cause.unlink()
     browser.click(button(GROUPS, "Redrive tenant"))
-    browser.submit("token", token)
     browser.wait_for_text(TOAST, "Redrive tenant: requested")
     wait_until(
         lambda: browser.text("//*[@id='tiles']/div[small='Dead letters']/strong") == "0", "the redrive", WAIT_SECONDS
@@ -332,13 +345,14 @@ def test_tenants_are_operated_from_the_overview(run: Run, browser: Browser) -> N
         url = demo.printed(r"^admin: (\S+)\n")
         browser.post("/se/log", {"type": "browser"})  # Drops the entries of the previous page.
         browser.post("/url", {"url": url})
+        unlock(browser, demo.printed(r"^token: (\S+)\n"))
         if is_restart:
             # From the overview, a search finds the tenant's consumer.
             browser.submit("key", "initech")
             browser.wait_for_text(TENANT_STATE, "paused")
             browser.wait_for_text(EXPLANATION, "0.5/s for the whole subscription")
         else:
-            check_failing_tenant(browser, folder / "endpoint-down", demo.printed(r"^token: (\S+)\n"))
+            check_failing_tenant(browser, folder / "endpoint-down")
             check_tenant_controls(browser)
         check_console(browser)
         browser.post("/url", {"url": "about:blank"})
@@ -357,8 +371,9 @@ def test_a_parked_key_is_found_and_redriven(run: Run, browser: Browser, screensh
     demo = run.start([*command, "--poison", HTML_KEY])
     url = demo.printed(r"^admin: (\S+)\n")
     browser.post("/url", {"url": url})
+    check_locked(browser, demo.printed(r"^token: (\S+)\n"))
     browser.click(button("//*[@id='consumers']", "archive"))
-    check_html_key(browser, demo.printed(r"^token: (\S+)\n"))
+    check_html_key(browser)
     check_consumers(browser, url)
     find_stuck_key(browser)
     if screenshot:
@@ -408,6 +423,7 @@ class Replicas:
     def open_page(self, browser: Browser, name: str, fragment: str = "") -> None:
         browser.post("/url", {"url": "about:blank"})
         browser.post("/url", {"url": f"http://{self.addresses[name]}/#{fragment}"})
+        unlock(browser, TOKEN)
 
 
 def wait_for_balance(browser: Browser) -> None:
@@ -433,7 +449,6 @@ def pause_hung_key(browser: Browser, replicas: Replicas, screenshot: Path | None
     if screenshot:
         save_screenshot(browser, screenshot)
     browser.click(button(EXPLANATION, "Pause key"))
-    browser.submit("token", TOKEN)
     browser.wait_for_text(TOAST, "Pause key: done")
 
 
@@ -453,10 +468,6 @@ def restart_each(browser: Browser, replicas: Replicas) -> None:
 def seek_back(browser: Browser) -> None:
     """The form plans and moves the partitions of all replicas."""
     summary = "//*[@id='seek-summary']"
-    # The browser keeps the token for each replica's page, and may have it for this one.
-    if browser.text("count(//*[@id='unlock'][@hidden])") == "0":
-        browser.click("//*[@id='unlock']")
-        browser.submit("token", TOKEN)
     browser.wait_for_text(EXPLANATION, "Payload")
     browser.use("//*[@id='seek-form']/input[@name='target']", "value", {"text": "-1h\n"})
     browser.wait_for_text(summary, "This would move 6 of 6 partitions")
@@ -517,6 +528,7 @@ def consume_with_page(run: Run, browser: Browser, config: str, script: str, *opt
     consumer = run.start([*command, *options, f"--admin=127.0.0.1:{run.port}"], PROCESSION_ADMIN_TOKEN=TOKEN)
     wait_until(lambda: "admin: " in consumer.errors(), "the admin server")
     browser.post("/url", {"url": f"http://127.0.0.1:{run.port}/"})
+    unlock(browser, TOKEN)
     return consumer
 
 
@@ -559,7 +571,6 @@ def test_a_seek_keeps_unfinished_records_unless_the_box_is_checked(run: Run, bro
 
     browser.click(f"{form}//input[@name='drop']")
     browser.use(f"{form}/input[@name='target']", "value", {"text": "2\n"})
-    browser.submit("token", TOKEN)
     browser.wait_for_text(summary, "The unfinished records before the new position would be dropped")
     browser.wait_for_text(plan, "forward 2")
 

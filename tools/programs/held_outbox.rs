@@ -45,7 +45,8 @@ async fn main() -> Result<(), BoxError> {
         .relay(pool.clone(), FileLog::open(dir.path().join("orders")).await?)
         .outbox(&invoices, FileLog::open(dir.path().join("invoices")).await?);
     // `RandomState` has a secret key from the operating system.
-    let token = format!("{:016x}", RandomState::new().hash_one(0));
+    let token = std::env::var("PROCESSION_ADMIN_TOKEN")
+        .unwrap_or_else(|_| format!("{:016x}", RandomState::new().hash_one(0)));
     let admin = Admin::default().outbox(&orders, &pool).outbox(&invoices, &pool);
     let server = admin.versions(&versions, &pool).token(&token).serve("127.0.0.1:0")?;
     println!("admin: {}\ntoken: {token}", server.url());

@@ -15,6 +15,7 @@ use crate::refusal::Refusal;
 pub(crate) struct Access {
     token: Option<String>,
     hosts: Vec<String>,
+    /// Never with a token, which guards every read.
     open_reads: bool,
 }
 
@@ -51,6 +52,7 @@ impl Access {
             return Err(Error::new(ErrorKind::Config, format!("allow the admin host {host:?}"))
                 .with_hint("pass a host name without a scheme, port or wildcard"));
         }
+        let open_reads = open_reads && token.is_none();
         Ok(Self { token: token.map(str::to_owned), hosts: hosts.to_vec(), open_reads })
     }
 
@@ -116,7 +118,7 @@ fn is_cross_origin(request: &Parts, host: Option<&str>) -> bool {
 impl Grant {
     /// Allows everything that changes nothing and shows no payload.
     pub(crate) fn read(self) -> Result<(), Refusal> {
-        if self.open_reads && self.token != Token::Wrong { Ok(()) } else { self.token() }
+        if self.open_reads { Ok(()) } else { self.token() }
     }
 
     /// Allows payloads.
@@ -152,10 +154,6 @@ impl Grant {
 
     /// The value of `actions` in the status.
     pub(crate) const fn actions(self) -> &'static str {
-        match self.token {
-            Token::Valid => "allowed",
-            Token::Missing | Token::Wrong => "need_token",
-            Token::NotConfigured => "disabled",
-        }
+        if matches!(self.token, Token::Valid) { "allowed" } else { "disabled" }
     }
 }

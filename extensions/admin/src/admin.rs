@@ -23,11 +23,11 @@ use crate::server::AdminServer;
 ///
 /// # Access
 ///
-/// | | [`serve`](Self::serve) on loopback | `serve` on another address, and [`router`](Self::router) |
+/// | | With a [token](Self::token) | Without one: [`serve`](Self::serve) on loopback, or [`open_reads`](Self::open_reads) |
 /// |---|---|---|
-/// | Health routes | Open | Open, without error messages |
-/// | Page, metrics, status, keys and errors | Open | Need the [token](Self::token) |
-/// | Actions and payloads | Need the token | Need the token |
+/// | Health routes | Open, without error messages | Open |
+/// | Page, metrics, status, keys and errors | Need the token | Open |
+/// | Actions and payloads | Need the token | Disabled |
 ///
 /// Actions from another origin are refused, and so is any request whose `Host` is not an IP address,
 /// `localhost` or an [allowed name](Self::allow_host). There is no TLS: on an untrusted network, use a proxy.
@@ -89,7 +89,8 @@ impl Admin {
         self
     }
 
-    /// Enables actions and payloads for requests with the header `Authorization: Bearer TOKEN`.
+    /// Enables actions and payloads. Every request but a health check then needs the header
+    /// `Authorization: Bearer TOKEN`.
     ///
     /// Use a long random value, such as the output of `openssl rand -hex 32`: wrong tokens are not rate-limited.
     /// Surrounding whitespace is ignored, and the rest must be visible ASCII.
@@ -126,8 +127,7 @@ impl Admin {
     /// **Call [`serve`](Self::serve) or `router` before running the consumers:** they block until they have
     /// learned these pauses. That takes one request, or up to 7 s if the peers are slow or cannot be resolved.
     ///
-    /// The token goes only to these peers, without TLS, and never through a proxy or a redirect. A forwarded request
-    /// carries it only if its caller sent it.
+    /// The token goes only to these peers, without TLS, and never through a proxy or a redirect.
     ///
     /// # Limits
     /// - A peer is slow if it has not answered within 3 s; 5 s for `explain`, and up to 27 s for a seek.
@@ -173,8 +173,9 @@ impl Admin {
         self
     }
 
-    /// Lets the [`router`](Self::router) serve reads without the token. Use it if your application listens
-    /// only on loopback, or authenticates these requests itself. It has no effect on [`serve`](Self::serve).
+    /// Lets the [`router`](Self::router) serve reads although it has no token. Use it if your application listens
+    /// only on loopback, or authenticates these requests itself. It has no effect with a [token](Self::token), or on
+    /// [`serve`](Self::serve).
     pub const fn open_reads(mut self) -> Self {
         self.open_reads = true;
         self

@@ -27,6 +27,8 @@
 //! | `GET /api/timers`, `POST /api/timers/cancel` | The timers of the outboxes |
 //!
 //! # Requests
+//! If a [token](Admin::token) is set, every route but the health checks needs it.
+//!
 //! Parameters go in the query string, and unknown ones are refused. With several consumers, add
 //! `consumer=SUBSCRIPTION`. For a binary key, use `key_hex` instead of `key`; answers show it as
 //! `{"hex": "ff00"}`. Durations are in seconds, and an error is `{"error": "…"}`.

@@ -160,7 +160,7 @@ function retryingNote() {
 
 function renderWithoutConsumer() {
   Object.assign(byId("health"), { textContent: "No consumer", className: "badge" });
-  byId("unlock").hidden = status.actions !== "need_token";
+  byId("unlock").hidden = true;
   show(byId("consumer-actions"), status.actions === "disabled" && badge("Read-only"));
   show(byId("problems"));
   for (const render of panels) render();

@@ -36,7 +36,7 @@ function renderVerdict(name, [text, tone]) {
   const option = (value, label) => html("option", { value, selected: value === (isOverview() ? "" : status.consumer) }, label);
   show(byId("consumer"), status.consumers.length > 1 && option("", "All consumers"), status.consumers.map((it) => option(it, it)));
   byId("consumer").disabled = status.consumers.length === 1;
-  byId("unlock").hidden = status.actions !== "need_token";
+  byId("unlock").hidden = true;
 }
 
 function openConsumer(name, key) {

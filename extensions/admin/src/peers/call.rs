@@ -26,8 +26,6 @@ pub(super) struct Call<'a> {
     pub(super) consumer: &'a str,
     /// Whether the request may leave this process.
     pub(super) has_peers: bool,
-    /// Whether the caller sent the token. Only then do the peers get it, so their guards see the caller's rights.
-    pub(super) has_token: bool,
     /// As it was sent, without `local`.
     pub(super) query: String,
     pub(super) parts: Parts,
@@ -62,7 +60,7 @@ impl Call<'_> {
         if !self.has_peers {
             return Vec::new();
         }
-        let question = identity::question(self.consumer, self.has_token);
+        let question = identity::question(self.consumer);
         let (own, mut peers) = tokio::join!(
             Identity::of(self.consumers, self.consumer),
             self.directory.ask(&question)
@@ -79,8 +77,8 @@ impl Call<'_> {
     pub(super) async fn ask_about_tenant(&self, name: &GroupKey) -> Vec<Replica> {
         let mut target = local_target("/api/tenant", self.consumer) + "&tenant_hex=";
         name.as_bytes().iter().for_each(|byte| _ = write!(target, "{byte:02x}"));
-        let (forwarded, with_token) = (Forwarded::default(), self.has_token);
-        let question = Question { method: "GET", target, forwarded, with_token, within: PROMPT };
+        let forwarded = Forwarded::default();
+        let question = Question { method: "GET", target, forwarded, within: PROMPT };
         self.directory.ask_again(self.find_peers().await, &question).await
     }
 
@@ -93,8 +91,8 @@ impl Call<'_> {
     ) -> Vec<Replica> {
         let path = local_target(self.parts.uri.path(), self.consumer);
         let target = format!("{path}&{}", without(&self.query, "consumer"));
-        let (method, with_token) = (self.parts.method.as_str(), self.has_token);
-        let question = Question { method, target, forwarded, with_token, within };
+        let method = self.parts.method.as_str();
+        let question = Question { method, target, forwarded, within };
         self.directory.ask_again(peers, &question).await
     }
 }

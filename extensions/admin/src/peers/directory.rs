@@ -46,7 +46,6 @@ pub(super) struct Question<'a> {
     /// The path and the query.
     pub(super) target: String,
     pub(super) forwarded: Forwarded,
-    pub(super) with_token: bool,
     pub(super) within: Duration,
 }
 
@@ -118,7 +117,7 @@ impl Directory {
             method: question.method.to_owned(),
             target: question.target.clone(),
             forwarded: Forwarded { by: self.instance.clone(), ..question.forwarded.clone() },
-            token: self.token.clone().filter(|_| question.with_token),
+            token: self.token.clone(),
             within: question.within,
         })
     }

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
 use procession_core::{Error, ErrorKind};
 use serde::Deserialize;
 
@@ -15,7 +15,6 @@ use super::call::{Call, respond, with_query, without};
 use super::directory::{Directory, FORWARDED_HEADER, Forwarded};
 use super::pause_sync::{PauseSync, SharedPauses};
 use super::{explain, tenant, view};
-use crate::access::Grant;
 use crate::consumers::Consumers;
 use crate::params::Params;
 use crate::refusal::Refusal;
@@ -80,7 +79,6 @@ enum Route {
 
 pub(crate) async fn forward(
     State(forwarder): State<Arc<Forwarder>>,
-    Extension(grant): Extension<Grant>,
     Params(routing): Params<Routing>,
     request: Request,
     next: Next,
@@ -117,7 +115,6 @@ pub(crate) async fn forward(
         handle: consumers.select(name)?,
         consumer: name.unwrap_or(first),
         has_peers,
-        has_token: grant.token().is_ok(),
         query,
         parts,
         next,

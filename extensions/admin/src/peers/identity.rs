@@ -24,9 +24,9 @@ pub(super) struct Identity {
 }
 
 /// Asks for the status, whose answer [`Identity::check`] takes.
-pub(super) fn question(consumer: &str, with_token: bool) -> Question<'static> {
+pub(super) fn question(consumer: &str) -> Question<'static> {
     let (target, forwarded) = (local_target("/api/status", consumer), Forwarded::default());
-    Question { method: "GET", target, forwarded, with_token, within: PROMPT }
+    Question { method: "GET", target, forwarded, within: PROMPT }
 }
 
 impl Identity {

@@ -199,7 +199,7 @@ async fn learn_at_start(directory: &Directory, pauses: &SharedPauses) -> Vec<Rep
 /// consumer gets that state.
 async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica> {
     let (target, forwarded) = ("/api/pauses".to_owned(), Forwarded::default());
-    let question = Question { method: "GET", target, forwarded, with_token: true, within: PROMPT };
+    let question = Question { method: "GET", target, forwarded, within: PROMPT };
     let mut replicas = directory.ask(&question).await;
     let mut unused = Vec::new();
     for (consumer, handle) in pauses.consumers.iter() {
@@ -216,7 +216,7 @@ async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica
         if sources.is_empty() {
             continue;
         }
-        let question = identity::question(consumer, true);
+        let question = identity::question(consumer);
         let (own, mut statuses) = tokio::join!(
             Identity::of(&pauses.consumers, consumer),
             directory.ask_again(sources.iter().map(|it| it.contact()).collect(), &question)

@@ -2,6 +2,7 @@
 
 use procession_core::{ErrorKind, Policy};
 
+use crate::mounted;
 use crate::support::{ACTIONS, App, BEARER, Client, READS, TOKEN, wait_until};
 
 #[test]
@@ -9,7 +10,7 @@ fn loopback_without_a_token_is_read_only() {
     let app = App::parking();
     let client = Client::serve(app.admin());
     for target in READS {
-        assert_eq!(client.get(target).status, 200, "{target}");
+        assert_eq!(client.get_without_token(target).status, 200, "{target}");
     }
     assert_eq!(client.get("/api/status").ok()["actions"], "disabled");
     client.get("/api/explain?key=a&payload=true").refused(403, "has no token");
@@ -18,6 +19,25 @@ fn loopback_without_a_token_is_read_only() {
         client.request("POST", target, &["Authorization: Bearer "]).refused(403, "has no token");
     }
     assert!(!app.handle.is_paused());
+}
+
+#[test]
+fn a_token_guards_every_read_on_loopback_but_the_health_checks() {
+    let app = App::parking();
+    app.send("a", "bad");
+    app.wait_for_dead_letters(1);
+    let open = app.admin().open_reads().token(TOKEN).router().unwrap();
+    for client in [app.serve(), mounted::serve(open)] {
+        let others = ["/api/tenant?tenant=a", "/api/key-format", "/api/outbox", "/api/timers"];
+        for target in READS.into_iter().chain(others) {
+            let reply = client.get_without_token(target);
+            assert_eq!(reply.status, 401, "{target}");
+            assert!(!reply.body.contains("no such account"), "{target}");
+        }
+        assert!(client.get("/api/explain?key=a").body.contains("no such account"));
+        client.get_without_token("/health/live").ok();
+        client.get_without_token("/health/ready").ok();
+    }
 }
 
 #[test]
@@ -39,7 +59,7 @@ fn an_action_needs_exactly_the_token_and_a_post() {
     }
     assert!(!app.handle.is_paused());
     client.request("GET", "/api/status", &["Authorization: Bearer x"]).refused(401, "wrong");
-    client.request("GET", "/api/status", &["Authorization: Basic cHJveHk6"]).ok();
+    client.request("GET", "/api/status", &["Authorization: Basic cHJveHk6"]).refused(401, "needs");
     client.request("POST", "/api/pause", &[&format!("Authorization: bearer {TOKEN}")]).ok();
 }
 
@@ -66,16 +86,16 @@ fn another_address_needs_the_token_for_all_but_health() {
     assert!(server.url().starts_with("http://127.0.0.1:"));
     let client = Client::of(server);
     for target in READS {
-        assert_eq!(client.get(target).status, 401, "{target}");
+        assert_eq!(client.get_without_token(target).status, 401, "{target}");
         assert_eq!(client.request("GET", target, &[BEARER]).status, 200, "{target}");
     }
-    let page = client.get("/").body;
+    let page = client.get_without_token("/").body;
     assert!(page.contains("Enter the admin token") && !page.contains("billing"));
-    client.get("/health/ready").ok();
+    client.get_without_token("/health/ready").ok();
 
     app.send("private-key", "bad");
     wait_until(|| client.request("GET", "/health/live", &[BEARER]).body.contains("private-key"));
-    let live = client.get("/health/live");
+    let live = client.get_without_token("/health/live");
     assert!(live.status == 503 && !live.body.contains("private-key"), "{live:?}");
 }
 

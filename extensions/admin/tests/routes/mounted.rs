@@ -35,7 +35,7 @@ fn a_router_works_under_a_prefix_and_leaves_other_routes_alone() {
     );
     for target in READS.into_iter().chain([""]) {
         let target = format!("/ops/admin{target}");
-        assert_eq!(client.get(&target).status, 401, "{target}");
+        assert_eq!(client.get_without_token(&target).status, 401, "{target}");
         assert_eq!(client.request("GET", &target, &[BEARER]).status, 200, "{target}");
     }
     assert_eq!(client.post("/ops/admin/api/pause").ok()["changed"], true);

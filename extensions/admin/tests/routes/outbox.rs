@@ -214,7 +214,7 @@ async fn a_silent_database_is_shown_as_such_and_hides_no_other() {
 #[test]
 fn the_routes_answer_without_a_consumer_or_an_outbox() {
     let client = Client::serve(Admin::default().token(TOKEN));
-    assert_eq!(client.get("/api/status").ok(), json!({"consumers": [], "actions": "need_token"}));
+    assert_eq!(client.get("/api/status").ok(), json!({"consumers": [], "actions": "allowed"}));
     assert_eq!(client.get("/api/outbox").ok(), json!({"outboxes": [], "versions": []}));
     assert_eq!(client.get("/health/ready").ok()["ok"], true);
     client.get("/api/explain?key=a").refused(404, "no consumer");

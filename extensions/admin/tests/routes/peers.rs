@@ -58,7 +58,7 @@ fn any_replica_finds_and_releases_a_key_of_another() {
     assert_eq!([&group["state"], &group["owner"]], ["blocked", "b"]);
 
     let with_payload = format!("/api/explain?key={key}&payload=true");
-    a.client.get(&with_payload).refused(401, "needs the token");
+    a.client.get_without_token(&with_payload).refused(401, "needs the token");
     assert!(a.client.request("GET", &with_payload, &[BEARER]).body.contains("bad secret"));
     let release = format!("/api/release?key={key}");
     a.client.request("POST", &release, &[]).refused(401, "needs the token");
@@ -122,10 +122,10 @@ fn a_mounted_router_has_the_pauses_before_it_returns_and_is_a_peer_under_its_pre
     let mounted = mounted::serve(Router::new().nest_service("/ops", router));
     let view = mounted.request("GET", "/ops/api/subscription", &[BEARER]).ok();
     assert_eq!(column(&view["replicas"], "member"), json!(["b", "a"]));
-    // The router needs the token for reads, and a caller without it does not get it from a peer.
+    // A caller without the token does not get it from a peer.
     let peer = format!("127.0.0.1:{}", mounted.port);
     let open = Client::serve(a.app.admin().token(TOKEN).peers([format!("http://{peer}/ops/")]));
-    assert_eq!(state(&open.get("/api/subscription").ok(), &peer), "unauthorized");
+    open.get_without_token("/api/subscription").refused(401, "needs the token");
     assert_eq!(state(&open.request("GET", "/api/subscription", &[BEARER]).ok(), &peer), "ok");
 }
 

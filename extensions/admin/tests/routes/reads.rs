@@ -51,7 +51,6 @@ fn the_status_has_the_snapshot_and_no_payload() {
         (&json!(["billing"]), &json!("allowed"))
     );
     assert!(!reply.body.contains("secret"));
-    assert_eq!(client.get("/api/status").ok()["actions"], "need_token");
 }
 
 #[test]
@@ -92,7 +91,7 @@ fn a_payload_needs_the_token_and_is_truncated() {
     app.send("long", format!("bad{}", "é".repeat(40_000)));
     app.wait_for_dead_letters(3);
     assert!(!client.request("GET", "/api/explain?key=text", &[BEARER]).body.contains("secret"));
-    client.get("/api/explain?key=text&payload=true").refused(401, "needs the token");
+    client.get_without_token("/api/explain?key=text&payload=true").refused(401, "needs the token");
     let record = |key| {
         let target = format!("/api/explain?key={key}&payload=true");
         client.request("GET", &target, &[BEARER]).ok()["groups"][0]["head"]["record"].take()

@@ -159,7 +159,12 @@ impl Client {
         Self { port, _server: None }
     }
 
+    /// With the token.
     pub(crate) fn get(&self, target: &str) -> Reply {
+        self.request("GET", target, &[BEARER])
+    }
+
+    pub(crate) fn get_without_token(&self, target: &str) -> Reply {
         self.request("GET", target, &[])
     }
 

@@ -17,7 +17,7 @@ pub(super) struct AdminArgs {
     /// Serve a web page, health routes and /metrics at this address, such as 127.0.0.1:9464
     ///
     /// Actions, payloads and any address but loopback need a token, from PROCESSION_ADMIN_TOKEN or
-    /// --admin-token-file. Port 0 selects a free port.
+    /// --admin-token-file. With a token, only the health routes are open. Port 0 selects a free port.
     #[arg(long, value_name = "ADDR")]
     admin: Option<String>,
     /// Read the token from this file instead of PROCESSION_ADMIN_TOKEN
