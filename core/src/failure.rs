@@ -298,6 +298,21 @@ impl Failure {
         self
     }
 
+    /// For HTTP push: adds text that may repeat the payload, such as a response's body. Only the record's dead letter
+    /// gets it, in [`Letter::detail`](crate::Letter::detail).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_detail(self, detail: String) -> Self {
+        if detail.is_empty() {
+            return self;
+        }
+        Self { error: Box::new(Detailed { error: self.error, detail }), ..self }
+    }
+
+    pub(crate) fn detail(&self) -> Option<&str> {
+        self.error.downcast_ref::<Detailed>().map(|detailed| &*detailed.detail)
+    }
+
     /// For HTTP push: postpones a record that may crash the service. The group's status shows `reason`, the retry time
     /// limit keeps running, and [`Handle::retry_blocked`](crate::Handle::retry_blocked) ends the wait.
     #[doc(hidden)]
@@ -484,6 +499,30 @@ impl Failure {
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         Self::from_error(error.reallocate_into_boxed_dyn_error_without_backtrace())
+    }
+}
+
+/// An error with a [detail](Failure::with_detail), which no formatting shows.
+struct Detailed {
+    error: BoxError,
+    detail: String,
+}
+
+impl fmt::Display for Detailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.error, f)
+    }
+}
+
+impl fmt::Debug for Detailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.error, f)
+    }
+}
+
+impl StdError for Detailed {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.error.source()
     }
 }
 

@@ -200,7 +200,8 @@ impl Running {
             true => (Action::Stop, ""),
             false => (config.action(class), ", or set `on_exhausted`"),
         };
-        let cause = Cause { class, attempts, error: error_chain(&failure) };
+        let detail = failure.detail().map(str::to_owned);
+        let cause = Cause { class, attempts, error: error_chain(&failure), detail };
         let mut error = config
             .error(ErrorKind::Exhausted)
             .in_partition(self.claim.partition)

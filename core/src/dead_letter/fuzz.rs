@@ -55,7 +55,8 @@ fn load(letter: &Letter, control: ControlRecord) {
 
 #[test]
 fn fuzz_dead_letters() {
-    let cause = Cause { class: Class::Corrupt, attempts: 3, error: "größe".to_owned() };
+    let detail = Some("no such size".to_owned());
+    let cause = Cause { class: Class::Corrupt, attempts: 3, error: "größe".to_owned(), detail };
     let valid = [
         Letter::with_extractor(letter(LetterKind::Parked, 18, Some(&cause)), Some("account")),
         Letter::with_order(letter(LetterKind::Dead, 18, Some(&cause)), true),
@@ -68,9 +69,11 @@ fn fuzz_dead_letters() {
         // Attempts and an error are written only with a class.
         let error = letter.error.take().unwrap_or_default();
         let attempts = std::mem::take(&mut letter.attempts);
-        let cause = letter.class.map(|class| Cause { class, attempts, error });
+        let detail = letter.detail.take();
+        let cause = letter.class.map(|class| Cause { class, attempts, error, detail });
         if let Some(cause) = &cause {
             (letter.attempts, letter.error) = (attempts, Some(cause.error.clone()));
+            letter.detail.clone_from(&cause.detail);
         }
         let Letter { kind, origin, epoch, at, stored: source, behind, .. } = &letter;
         let again = Letter::write(*kind, origin, *epoch, *at, source, cause.as_ref(), *behind);

@@ -15,10 +15,11 @@ use crate::types::{
 
 pub(super) const SUBSCRIPTION_HEADER: &str = "procession-subscription";
 const ERROR_HEADER: &str = "procession-error";
+const DETAIL_HEADER: &str = "procession-error-detail";
 const EXTRACTOR_HEADER: &str = "procession-ordering-key";
 const IN_ORDER_HEADER: &str = "procession-in-order";
 
-/// Longer error chains are truncated.
+/// Longer error chains and details are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
 
 /// Starts the error of a letter that [follows](Letter::follows) its group. It is stored, so it must not change.
@@ -30,12 +31,15 @@ pub(crate) struct Cause {
     pub(crate) class: Class,
     pub(crate) attempts: u32,
     pub(crate) error: String,
+    /// It may repeat the payload, so it goes only into the letter.
+    pub(crate) detail: Option<String>,
 }
 
 impl Cause {
     /// The record has not failed, but its group is held in partition `earlier`.
     pub(crate) fn following(earlier: Partition) -> Self {
-        Self { class: Class::Transient, attempts: 0, error: format!("{FOLLOWS}{earlier}") }
+        let error = format!("{FOLLOWS}{earlier}");
+        Self { class: Class::Transient, attempts: 0, error, detail: None }
     }
 
     pub(crate) fn is_following(&self) -> bool {
@@ -61,6 +65,8 @@ pub struct Letter {
     pub class: Option<Class>,
     /// The last failure and its causes, truncated to 4 KiB.
     pub error: Option<String>,
+    /// With HTTP push, the start of the response's body. It may repeat the payload, so treat it like one.
+    pub detail: Option<String>,
     /// Whether a redrive will [skip](super::Letters::skip) it. Only [`Letters`](super::Letters)
     /// sets this; [`Letter::read`] leaves it `false`.
     pub skipped: bool,
@@ -86,10 +92,11 @@ impl Letter {
     /// unfinished ones.
     #[must_use]
     pub fn read(stored: &Stored) -> Option<Self> {
-        let (mut letter, error) = Self::open(stored, |subscription, log, partition| {
+        let (mut letter, texts) = Self::open(stored, |subscription, log, partition| {
             Some(Arc::new(Key { subscription: subscription.into(), log, partition }))
         })?;
-        letter.error = text(error).map(str::to_owned);
+        letter.error = text(texts.error).map(str::to_owned);
+        letter.detail = text(texts.detail).map(str::to_owned);
         Some(letter)
     }
 
@@ -113,18 +120,21 @@ impl Letter {
     fn open(
         stored: &Stored,
         origin: impl FnOnce(&str, LogUuid, Partition) -> Option<Arc<Key>>,
-    ) -> Option<(Self, Option<&[u8]>)> {
+    ) -> Option<(Self, ErrorTexts<'_>)> {
         // Earlier headers are the record's own. It may have been a letter in another log.
         let (before, mut headers) = stored.headers().split_at_last(LETTER_HEADER)?;
         let fields = Fields(text(headers.next()?.1)?);
         let kind = LetterKind::read(fields.kind())?;
         let (mut subscription, mut error, mut extractor) = (None, None, None);
+        let mut detail = None;
         let mut is_in_order = kind.holds();
         for (name, value) in headers {
             if name == SUBSCRIPTION_HEADER.as_bytes() {
                 subscription = text(value);
             } else if name == ERROR_HEADER.as_bytes() {
                 error = value;
+            } else if name == DETAIL_HEADER.as_bytes() {
+                detail = value;
             } else if name == EXTRACTOR_HEADER.as_bytes() {
                 extractor = text(value);
             } else if name == IN_ORDER_HEADER.as_bytes() {
@@ -165,6 +175,7 @@ impl Letter {
             attempts,
             class,
             error: None,
+            detail: None,
             skipped: false,
             ordering_key: extractor.map(str::to_owned),
             behind,
@@ -180,7 +191,7 @@ impl Letter {
                 record: original,
             },
         };
-        Some((letter, error))
+        Some((letter, ErrorTexts { error, detail }))
     }
 
     /// Encodes a record as a dead letter. See [`behind`](Self::behind).
@@ -222,6 +233,10 @@ impl Letter {
         if let Some(Cause { error, .. }) = cause {
             headers = headers.with(ERROR_HEADER, Some(truncate(error, ERROR_BYTES_MAX).as_bytes()));
         }
+        if let Some(Cause { detail: Some(detail), .. }) = cause {
+            let detail = truncate(detail, ERROR_BYTES_MAX);
+            headers = headers.with(DETAIL_HEADER, Some(detail.as_bytes()));
+        }
         let (key, payload) = (record.key().cloned(), record.payload().cloned());
         // The log assigns the current time: Kafka's retention counts from the record's timestamp.
         Record::from_parts(key, payload, headers, None)
@@ -252,6 +267,12 @@ impl Letter {
             None => self.stored.record.clone(),
         }
     }
+}
+
+/// The values of a letter's headers that most readers do not need.
+struct ErrorTexts<'a> {
+    error: Option<&'a [u8]>,
+    detail: Option<&'a [u8]>,
 }
 
 pub(super) fn is_key(key: &Key, subscription: &str, log: LogUuid, partition: Partition) -> bool {
@@ -339,8 +360,12 @@ pub(super) mod tests {
         let record = Record::new("case-7", "closed")
             .with_header("trace", "1")
             .with_timestamp(Timestamp::from_millis(5));
-        let cause =
-            Cause { class: Class::Corrupt, attempts: 3, error: format!("a{}", "é".repeat(5_000)) };
+        let cause = Cause {
+            class: Class::Corrupt,
+            attempts: 3,
+            error: format!("a{}", "é".repeat(5_000)),
+            detail: None,
+        };
         let before = stored(18, record);
         let (epoch, at) = (Epoch::FIRST, Timestamp::from_millis(9));
         let written =

@@ -174,9 +174,14 @@ async fn write_again(
         let letters = stored.filter(|it| offsets.contains(&it.offset)).filter_map(Letter::read);
         let (mut records, mut behind) = (Vec::new(), None::<Offset>);
         for letter in letters.filter(|letter| !is_foreign(letter)) {
-            let Letter { kind, at, attempts, class, error, ordering_key, stored, .. } = letter;
-            let cause =
-                class.map(|class| Cause { class, attempts, error: error.unwrap_or_default() });
+            let Letter { kind, at, attempts, class, error, detail, ordering_key, stored, .. } =
+                letter;
+            let cause = class.map(|class| Cause {
+                class,
+                attempts,
+                error: error.unwrap_or_default(),
+                detail,
+            });
             let record = Letter::write(kind, key, *epoch, at, &stored, cause.as_ref(), behind);
             let record = with_tenant(record, reconciler.tenants());
             records.push((*partition, Letter::with_extractor(record, ordering_key.as_deref())));

@@ -131,13 +131,13 @@ fn statuses_apply_to_each_record_and_an_omitted_one_is_retried_alone() {
     assert_eq!(parked_keys(&folder), ["k1", "k2", "k3"]);
     assert_eq!(["k0", "k1", "k2"].map(|key| times_sent(&server, key)), [1, 1, 2]);
     assert_eq!(events(server.requests().last().unwrap()).len(), 1);
-    assert!(folder.ok("explain log k1 --park parked").contains("no such account"));
+    assert!(folder.ok("parked show --log parked k1").contains("no such account"));
     assert!(folder.ok("explain log k2 --park parked").contains("list every `recordid`"));
 }
 
 #[test]
 fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
-    let replies: [fn(String) -> Reply; 9] = [
+    let replies: [fn(String) -> Reply; 8] = [
         |_| status(204),
         |_| status(200),
         |_| reply(200, "", r#"{"batchItemFailures": []}"#),
@@ -151,7 +151,6 @@ fn a_reply_that_is_malformed_or_cut_off_finishes_nothing() {
                 valid.len()
             ))
         },
-        |_| Reply::Endless(200),
     ];
     for (case, bad) in replies.into_iter().enumerate() {
         let server =

@@ -26,7 +26,7 @@ fn replaced_credentials_are_used_and_never_printed() {
     folder.write("token", "new-s3cret\n");
     folder.write("headers", "X-Api-Key: newer-s3cret");
     let ended = sidecar.wait();
-    assert!(ended.err.contains("(hidden)") && !ended.err.contains("s3cret"), "{ended:?}");
+    assert!(ended.err.contains("answered 401") && !ended.err.contains("s3cret"), "{ended:?}");
     ended.ok();
     assert_eq!(server.requests()[0].header("x-env"), "prod");
     for header in ["s3cret", "a:s3cret\r\nb:c", "ce-fencingtoken:s3cret"] {

@@ -43,9 +43,9 @@ fn another_4xx_fails_permanently_and_keeps_the_start_of_the_body() {
     to_end(&folder, &server, "--park parked").set_aside();
     assert_eq!(parked_keys(&folder), ["400", "402", "413", "415", "422"]);
     assert_eq!(server.requests().len(), 5);
-    let explained = folder.ok("explain log 400 --park parked");
-    assert!(explained.contains(r"400 Bad Request: no such\u{1b}\naccount!"), "{explained}");
-    assert!(explained.len() < 1500, "{explained}");
+    assert!(folder.ok("explain log 400 --park parked").contains("400 Bad Request"));
+    let shown = folder.ok("parked show --log parked 400");
+    assert!(shown.contains(r"no such\u{1b}\naccount!") && shown.len() < 1500, "{shown}");
 }
 
 #[test]
@@ -153,19 +153,67 @@ fn with_tenants_a_request_for_a_pause_holds_only_its_tenant() {
 }
 
 #[test]
-fn a_body_that_never_ends_is_cut_off() {
+fn the_body_of_a_failure_is_cut_off_if_it_never_ends() {
     let server = Server::start(|it| match it.key() {
-        "endless" => Reply::Endless(code_of(it)),
-        _ => Reply::Stalled(code_of(it)),
+        "endless" => Reply::Endless(400),
+        _ => Reply::Stalled(400),
     });
     let folder = Folder::new();
-    folder.send("log", &[("endless", "200"), ("endless", "400"), ("slow", "200"), ("slow", "400")]);
-    let ended = to_end(&folder, &server, "--park parked");
-    assert!(ended.code == Some(3) && ended.err.contains("cut off a long or slow"), "{ended:?}");
-    assert_eq!(server.requests().len(), 4);
+    folder.send("log", &[("endless", "1"), ("slow", "1")]);
+    to_end(&folder, &server, "--park parked");
+    assert_eq!(server.requests().len(), 2);
     assert_eq!(parked_keys(&folder), ["endless", "slow"]);
-    let slow: Vec<_> = server.requests().into_iter().filter(|it| it.key() == "slow").collect();
-    assert!(slow[1].at - slow[0].at >= Duration::from_secs(9));
+}
+
+#[test]
+fn a_success_counts_only_at_the_end_of_a_slow_or_long_body() {
+    let server = Server::start(|it| {
+        let succeeds = it.text() == "paid" || it.header("ce-attempt") != "1";
+        let (bytes, seconds) = if it.key() == "long" { (1 << 20, 1) } else { (1, 15) };
+        let work = Duration::from_secs(if succeeds { 0 } else { seconds });
+        Reply::Streamed { bytes, work, succeeds }
+    });
+    let folder = Folder::new();
+    folder
+        .send("log", &[("slow", "placed"), ("slow", "paid"), ("long", "placed"), ("long", "paid")]);
+    to_end(&folder, &server, "").ok();
+    for key in ["slow", "long"] {
+        let requests = server.requests();
+        let sent = requests.iter().filter(|it| it.key() == key).map(Request::text);
+        assert_eq!(Vec::from_iter(sent), ["placed", "placed", "paid"], "{key}");
+    }
+}
+
+#[test]
+fn a_response_that_repeats_the_payload_is_only_in_the_letter() {
+    for batch in ["", " --http-batch 10"] {
+        // The first attempt fails transiently.
+        let server = Server::start(|it| {
+            reply(
+                if it.number == 0 { 500 } else { 422 },
+                "",
+                &format!("invalid: {}", &it.text()[it.text().find("4111").unwrap()..]),
+            )
+        });
+        let folder = Folder::new();
+        folder.send("log", &[("a", r#"{"card":"4111-1111"}"#)]);
+        let options = format!("--park parked --admin 127.0.0.1:0{batch}");
+        let sidecar = Sidecar::start(&folder, &consume(&server, &options));
+        wait_until(|| sidecar.get("/api/explain?key=a").contains(r#""state":"parked""#));
+        wait_until(|| sidecar.get("/api/dead-letters").contains("answered 422"));
+        for path in ["/api/explain?key=a", "/api/subscription", "/api/dead-letters", "/metrics"] {
+            assert!(!sidecar.get(path).contains("4111-1111"), "{path}");
+        }
+        assert!(sidecar.get("/api/dead-letters?error=4111-1111").contains(r#""total":0"#));
+        sidecar.terminate();
+        let log = sidecar.wait().err;
+        assert!(log.contains("answered 422") && !log.contains("4111-1111"), "{log}");
+
+        let shown = folder.run("parked show --log parked a --json").column("detail");
+        assert!(shown[0].starts_with("invalid: 4111-1111"), "{shown:?}");
+        let listed = folder.ok("parked list --log parked --error invalid:");
+        assert!(listed.contains("answered 422") && !listed.contains("4111-1111"), "{listed}");
+    }
 }
 
 #[test]
@@ -204,8 +252,9 @@ fn the_path_and_the_query_are_hidden_where_a_response_repeats_them() {
     let (folder, server) = (Folder::new(), Server::start(move |_| reply(422, "", body)));
     folder.send("log", &[("a", "1")]);
     let url = format!("{}/pathsecret?v=1&key=querysecret", server.url());
-    let ended = folder.run(&format!("consume log --subscription s --until-end --http {url}"));
-    assert!(ended.err.contains("Cannot POST (hidden): (hidden) or (hidden) is"), "{ended:?}");
+    folder.run(&format!("consume log --subscription s --until-end --park parked --http {url}"));
+    let shown = folder.ok("parked show --log parked a");
+    assert!(shown.contains("Cannot POST (hidden): (hidden) or (hidden) is"), "{shown}");
 }
 
 #[test]
@@ -244,9 +293,7 @@ fn the_error_text_of_a_service_is_shown_unchanged() {
     const TEXT: &str = r#"key "7" is over its `budget` or `batch`; set `on_exhausted`"#;
     let (folder, server) = (Folder::new(), Server::start(|_| reply(422, "", TEXT)));
     folder.send("log", &[("a", "1")]);
-    folder.write("stop.toml", "on_exhausted = 'stop'");
-    for options in ["--key-format long --config stop.toml", "--key-format long --park parked"] {
-        let ended = to_end(&folder, &server, options);
-        assert!(ended.err.contains(TEXT) && ended.err.contains("key \"hex:61\""), "{ended:?}");
-    }
+    let ended = to_end(&folder, &server, "--key-format long --park parked");
+    assert!(ended.err.contains("key \"hex:61\""), "{ended:?}");
+    assert_eq!(folder.run("parked show --log parked a --json").column("detail"), [TEXT]);
 }

@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpSocket;
 
@@ -49,6 +49,12 @@ pub(crate) enum Reply {
     Endless(u16),
     /// Writes this status, and never sends the body that it announces.
     Stalled(u16),
+    /// Writes the status 200 and a body of this length, and then works for a time. The body ends only if `succeeds`.
+    Streamed {
+        bytes: usize,
+        work: Duration,
+        succeeds: bool,
+    },
 }
 
 pub(crate) fn status(code: u16) -> Reply {
@@ -197,6 +203,15 @@ fn serve(shared: &Shared, mut stream: &TcpStream, connection: usize) -> io::Resu
             Reply::Close => return Ok(()),
             Reply::Stalled(code) => {
                 write!(stream, "HTTP/1.1 {code} X\r\ncontent-length: 9\r\n\r\n")?;
+            }
+            Reply::Streamed { bytes, work, succeeds } => {
+                write!(stream, "HTTP/1.1 200 X\r\ntransfer-encoding: chunked\r\n\r\n")?;
+                write!(stream, "{bytes:x}\r\n{}\r\n", "x".repeat(bytes))?;
+                thread::sleep(work);
+                if !succeeds {
+                    return Ok(());
+                }
+                write!(stream, "0\r\n\r\n")?;
             }
             Reply::Endless(code) => {
                 write!(stream, "HTTP/1.1 {code} X\r\n\r\n")?;

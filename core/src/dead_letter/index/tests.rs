@@ -171,6 +171,7 @@ impl Fixture {
             attempts,
             class: (attempts > 0).then_some(Class::Transient),
             error: None,
+            detail: None,
             skipped: false,
             behind: None,
             follows: false,

@@ -146,6 +146,7 @@ pub(crate) struct DeadLettersParams {
 /// Lists parked and cascading groups first, and among them the newest, so that old ones do not hide an incident.
 pub(crate) async fn dead_letters(
     State(consumers): State<Arc<Consumers>>,
+    Extension(grant): Extension<Grant>,
     Params(params): Params<DeadLettersParams>,
 ) -> Result<Json<Value>, Refusal> {
     let handle = consumers.select(params.consumer.as_deref())?;
@@ -155,6 +156,10 @@ pub(crate) async fn dead_letters(
         tenants::require_tenants(handle)?;
     }
     let mut all = letters::list_with_error(handle, params.error.as_deref()).await?;
+    if let (Some(text), Err(_)) = (&params.error, grant.token()) {
+        // A match in a letter's detail would tell the caller what its payload contains.
+        all.retain(|(_, it)| it.head.error.as_ref().is_some_and(|error| error.contains(text)));
+    }
     let mut tenants = letters::by_tenant(&all);
     tenants.truncate(LIMIT_DEFAULT);
     all.retain(|(_, it)| tenant.is_none() || it.tenant == tenant);

@@ -25,6 +25,9 @@ struct Group<'a> {
 struct Record<'a> {
     #[serde(flatten)]
     common: Common<'a>,
+    /// The start of an HTTP response's body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<&'a str>,
     /// The record is omitted from the redrive.
     skipped: bool,
     /// The source record's timestamp.
@@ -106,6 +109,7 @@ pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &
     let headers = record.headers().iter().map(|(name, value)| (name, value.map(text)));
     line(&Record {
         common: common(entry, place, letter),
+        detail: letter.detail.as_deref(),
         skipped: letter.skipped,
         timestamp_ms: record.timestamp().map(procession::Timestamp::as_millis),
         headers: headers.collect(),

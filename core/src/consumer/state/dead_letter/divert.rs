@@ -151,8 +151,12 @@ impl DeadLetterState {
         let target = target.or_else(|| self.holding_log(&scope)).or_else(|| {
             // The first parked record needs a cause, which is what holds the group after a restart.
             let error = "its partition was full, and its group waited".to_owned();
-            let cause =
-                Some(Cause { class: Class::Transient, attempts: turn.attempt() - 1, error });
+            let cause = Some(Cause {
+                class: Class::Transient,
+                attempts: turn.attempt() - 1,
+                error,
+                detail: None,
+            });
             Some(Target { log: *self.parking.get(&scope)?, kind: LetterKind::Parked, cause })
         });
         let Some(target) = target else { return stay };

@@ -29,7 +29,8 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
     };
     state.set_loaded(CLAIM, vec![loaded]);
     assert_eq!(state.own(CLAIM, now, |_| {}), []);
-    let cause = Cause { class: Class::Permanent, attempts: 1, error: "invalid".to_owned() };
+    let cause =
+        Cause { class: Class::Permanent, attempts: 1, error: "invalid".to_owned(), detail: None };
     let hold = state.record_failed(&scope("a"), Offset::ZERO, (LetterKind::Parked, 0), cause);
     assert_eq!(hold, Some(Hold::Parked));
     assert_eq!(state.divert(turn(0, "a"), Some(&key()), now), None);

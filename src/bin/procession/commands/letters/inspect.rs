@@ -136,11 +136,8 @@ pub(super) async fn show(
                 payload(&letter),
             ];
             let skipped = letter.skipped.then(|| "will be skipped on redrive".to_owned());
-            let error = letter.error.as_deref().map(names::escaped);
-            table.row(
-                row,
-                error.into_iter().chain(skipped).chain(source(at, entry, &list)).collect(),
-            );
+            let error = letter.error.iter().chain(&letter.detail).map(|text| names::escaped(text));
+            table.row(row, error.chain(skipped).chain(source(at, entry, &list)).collect());
         }
     }
     if json {

@@ -120,7 +120,7 @@ pub(super) fn answers(answer: &Answer) -> Result<Answers, &'static str> {
     const MALFORMED: &str = "not a valid list of statuses";
 
     if answer.is_cut_off {
-        return Err("too long or too slow");
+        return Err("too long");
     }
     let Reply { statuses } = serde_json::from_slice(&answer.body).map_err(|_| MALFORMED)?;
     let mut answers = Answers::with_capacity(statuses.len());

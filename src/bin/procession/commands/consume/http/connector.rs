@@ -13,7 +13,7 @@ use tower_service::Service;
 use super::url::Url;
 use crate::error::CliError;
 
-/// Requests have no timeout by default, so only TCP's keepalive notices a host that is gone.
+/// A request may take minutes, so TCP's keepalive is what notices a host that is gone.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;

@@ -48,7 +48,6 @@ pub(crate) struct Endpoint {
     /// `None` under --until-end, which must end even if every record is bad.
     refusals: Option<Refusals>,
     has_warned_of_202: AtomicBool,
-    cut_off: Throttle,
     waits: Throttle,
     is_shutting_down: AtomicBool,
     interrupted: AtomicUsize,
@@ -78,7 +77,6 @@ impl Endpoint {
             has_accepted: AtomicBool::new(false),
             refusals: (!until_end).then(Refusals::default),
             has_warned_of_202: AtomicBool::new(false),
-            cut_off: Throttle::default(),
             waits: Throttle::default(),
             is_shutting_down: AtomicBool::new(false),
             interrupted: AtomicUsize::new(0),
@@ -105,8 +103,8 @@ impl Endpoint {
             self.events.event(&turn, self.serial.fetch_add(1, Relaxed), self.deadline())?;
         let request = self.request(headers, payload, turn.record_id());
         let answer = self.call(request, Sent { first: &turn, others: 0 }, started).await?;
-        self.judge(&answer, &turn, started)?;
-        self.warn_of_early_success(&answer, &turn);
+        self.judge(&answer, &turn, started).map_err(|failure| self.with_body(failure, &answer))?;
+        self.warn_of_early_success(&answer);
         Ok(())
     }
 
@@ -134,11 +132,14 @@ impl Endpoint {
             (self.request(batch::headers(), batch.finish(), id), Instant::now());
         let records = Sent { first, others: sent.len() - 1 };
         let answer = self.call(request, records, started).await?;
-        let statuses = self.judge_batch(&answer, records, started)?;
-        self.warn_of_early_success(&answer, first);
+        let statuses = self.judge_batch(&answer, records, started);
+        let statuses = statuses.map_err(|failure| self.with_body(failure, &answer))?;
+        self.warn_of_early_success(&answer);
         for (turn, result) in sent {
             *result = match statuses.get(&turn.record_id().to_string()) {
-                Some(own) => self.judge(own, turn, started),
+                Some(own) => {
+                    self.judge(own, turn, started).map_err(|failure| self.with_body(failure, own))
+                }
                 None => Err(Failure::transient(format!(
                     "{} answered without this record in `statuses`; list every `recordid`, also those that are done",
                     self.url
@@ -223,13 +224,14 @@ impl Endpoint {
     }
 
     fn describe(&self, answer: &Answer) -> String {
+        format!("{} answered {}", self.url, response::describe(answer))
+    }
+
+    /// Keeps the start of the response's body for the record's dead letter.
+    fn with_body(&self, failure: Failure, answer: &Answer) -> Failure {
         let secrets = self.credentials.secrets();
         let secrets = secrets.iter().map(String::as_str).chain(self.url.secrets());
-        format!(
-            "{} answered {}",
-            self.url,
-            response::describe(answer.status, &answer.body, secrets)
-        )
+        failure.with_detail(response::excerpt(&answer.body, secrets))
     }
 
     /// Returns the answer for each record that the response lists.
@@ -269,7 +271,7 @@ impl Endpoint {
     /// The failure of a batch whose response is a success, but has no valid `statuses`.
     fn lacks_statuses(&self, answer: &Answer, problem: &str) -> Failure {
         let cause = format!(
-            r#"{}; that body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
+            r#"{}; its body is {problem}: read the array of events and answer {{"statuses": [{{"recordid": "…", "status": 200}}]}} with numbers as statuses, or remove --http-batch"#,
             self.describe(answer)
         );
         let is_misconfigured =
@@ -312,18 +314,13 @@ impl Endpoint {
         }
     }
 
-    fn warn_of_early_success(&self, answer: &Answer, turn: &Turn) {
-        const LATER_WORK: &str =
-            "counts as done; work that continues after the answer is neither ordered nor retried";
-        let url = &self.url;
+    fn warn_of_early_success(&self, answer: &Answer) {
         if answer.status == StatusCode::ACCEPTED && !self.has_warned_of_202.swap(true, Relaxed) {
-            note(&format!("{url} answered 202 Accepted, which {LATER_WORK}"));
-        }
-        if answer.is_cut_off {
-            let key = names::of_group(turn.group());
-            self.cut_off.note(|| {
-                format!("key {key}: cut off a long or slow response of {url}, which {LATER_WORK}")
-            });
+            note(&format!(
+                "{} answered 202 Accepted, which counts as done; work that continues after the answer is neither \
+                 ordered nor retried",
+                self.url
+            ));
         }
     }
 

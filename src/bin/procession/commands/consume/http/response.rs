@@ -8,16 +8,13 @@ use hyper::header::RETRY_AFTER;
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, Response, StatusCode};
 
-use crate::output::names;
-
-/// A longer or slower body is cut off, which closes its connection.
+/// The part of a body that is kept.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// That limit grows by this much for each further record of a batch.
 const STATUS_BYTES_MAX: usize = 4 << 10;
+/// A slower body of a failure is cut off, which closes its connection.
 const ERROR_BODY_WITHIN: Duration = Duration::from_secs(1);
-/// A service that streams its response may still be working.
-const SUCCESS_BODY_WITHIN: Duration = Duration::from_secs(10);
-/// The part of a body that an error keeps.
+/// The part of a body that a dead letter keeps.
 const SHOWN_CHARS_MAX: usize = 300;
 const WAIT_DEFAULT: Duration = Duration::from_secs(1);
 const WAIT_MIN: Duration = Duration::from_millis(100);
@@ -61,6 +58,7 @@ pub(super) struct Answer {
     pub(super) status: StatusCode,
     headers: HeaderMap,
     pub(super) body: Vec<u8>,
+    /// Whether `body` is only its start.
     pub(super) is_cut_off: bool,
 }
 
@@ -72,7 +70,8 @@ impl Answer {
     }
 }
 
-/// Fails if the body of a success breaks off, because the service may have ended before its work did.
+/// A success counts at the end of its body, because a service that streams may still be working. So it has no time limit
+/// here, and fails if the body breaks off.
 pub(super) async fn read(
     response: Response<Incoming>,
     further_records: usize,
@@ -82,20 +81,31 @@ pub(super) async fn read(
     if incoming.is_end_stream() {
         return Ok(Answer { status, headers, body, is_cut_off: false });
     }
-    let has_ended = async {
-        while body.len() <= BODY_BYTES_MAX + further_records * STATUS_BYTES_MAX {
-            let Some(frame) = incoming.frame().await else { return Ok(true) };
-            body.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
-        }
-        Ok(false)
-    };
-    let limit = if status.is_success() { SUCCESS_BODY_WITHIN } else { ERROR_BODY_WITHIN };
-    let is_cut_off = match tokio::time::timeout(limit, has_ended).await {
-        Ok(Ok(has_ended)) => !has_ended,
-        Ok(Err(error)) if status.is_success() => return Err(error),
-        Ok(Err(_)) | Err(_) => true,
-    };
+    let bytes_max = BODY_BYTES_MAX + further_records * STATUS_BYTES_MAX;
+    let start = read_start(&mut incoming, &mut body, bytes_max);
+    if !status.is_success() {
+        let has_ended = tokio::time::timeout(ERROR_BODY_WITHIN, start).await;
+        let is_cut_off = !matches!(has_ended, Ok(Ok(true)));
+        return Ok(Answer { status, headers, body, is_cut_off });
+    }
+    let is_cut_off = !start.await?;
+    if is_cut_off {
+        while incoming.frame().await.transpose()?.is_some() {}
+    }
     Ok(Answer { status, headers, body, is_cut_off })
+}
+
+/// Reads until the body ends or exceeds `bytes_max`. Returns whether it has ended.
+async fn read_start(
+    incoming: &mut Incoming,
+    body: &mut Vec<u8>,
+    bytes_max: usize,
+) -> Result<bool, hyper::Error> {
+    while body.len() <= bytes_max {
+        let Some(frame) = incoming.frame().await else { return Ok(true) };
+        body.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
+    }
+    Ok(false)
 }
 
 /// How nginx, Go and Apache answer a plain request to a TLS port.
@@ -104,21 +114,22 @@ fn asks_for_tls(body: &[u8]) -> bool {
     ["HTTPS port", "HTTPS server", "SSL-enabled server"].iter().any(|it| body.contains(it))
 }
 
-/// The status and the start of the body on one line, without the `secrets` that the body repeats.
-pub(super) fn describe<'a>(
-    status: StatusCode,
-    body: &[u8],
-    secrets: impl Iterator<Item = &'a str>,
-) -> String {
+/// The status, for messages. It quotes nothing from the response, which may repeat the payload.
+pub(super) fn describe(Answer { status, body, .. }: &Answer) -> String {
+    let needs_tls = *status == StatusCode::BAD_REQUEST && asks_for_tls(body);
+    let advice = if needs_tls { ", and asks for https" } else { "" };
+    match status.canonical_reason() {
+        Some(reason) => format!("{} {reason}{advice}", status.as_str()),
+        None => status.as_str().to_owned(),
+    }
+}
+
+/// The start of the body, for a dead letter, without the `secrets` that it repeats.
+pub(super) fn excerpt<'a>(body: &[u8], secrets: impl Iterator<Item = &'a str>) -> String {
     let body = String::from_utf8_lossy(body).into_owned();
     let secrets = secrets.filter(|secret| !secret.is_empty());
     let body = secrets.fold(body, |body, secret| body.replace(secret, "(hidden)"));
-    let start: String = body.trim().chars().take(SHOWN_CHARS_MAX).collect();
-    let status = match status.canonical_reason() {
-        Some(reason) => format!("{} {reason}", status.as_str()),
-        None => status.as_str().to_owned(),
-    };
-    if start.is_empty() { status } else { format!("{status}: {}", names::escaped(&start)) }
+    body.trim().chars().take(SHOWN_CHARS_MAX).collect()
 }
 
 /// The header has seconds or a date.
