@@ -12,8 +12,6 @@ data:
   procession.toml: |
     retry_for = "10m"
     circuit_breaker = true
-    turn_timeout = "25s"
-    drain_within = "30s"
     portable_headers = true
     unwrap_events = true
     on_exhausted = { park = { beside_source = "billing-parked" } }
@@ -43,7 +41,7 @@ spec:
     metadata:
       labels: {app: billing}
     spec:
-      # Above `drain_within` plus 20 s.
+      # Above `drain_within`, which is 30 s by default, plus 20 s.
       terminationGracePeriodSeconds: 60
       # With those of the containers, this meets the "restricted" Pod Security Standard. Your image needs a numeric USER.
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}

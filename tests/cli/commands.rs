@@ -101,6 +101,22 @@ fn a_command_that_outlasts_the_drain_is_terminated_and_runs_again() {
 }
 
 #[test]
+fn the_commands_that_outlast_the_drain_share_one_grace_period() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1"), ("b", "1")]);
+    // Each exits only after both have got the signal.
+    let script = "trap 'touch $PROCESSION_KEY; until [ -e a -a -e b ]; do sleep 0.01; done; echo clean; exit 0' TERM
+                  sh -c 'echo started; exec sleep 60' & wait";
+    let mut consumer = folder.start(&format!("{TO_END} --drain-within 100ms --exec {script}"));
+    assert_eq!([consumer.line(), consumer.line()], ["started"; 2]);
+    consumer.signal(Signal::TERM);
+    let ended = consumer.wait();
+    ended.fails(&["will run again: 2"]);
+    assert_eq!(ended.out, "clean\nclean\n");
+    assert_eq!(folder.run(TO_END).ok().lines().count(), 2);
+}
+
+#[test]
 fn parked_records_whose_log_is_gone_can_be_abandoned() {
     let folder = Folder::new();
     folder.send("log", &[("a", "1")]);

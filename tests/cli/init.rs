@@ -44,14 +44,19 @@ pub(crate) fn check(folder: &Folder, log: &str, name: &str) {
 }
 
 #[test]
-fn the_settings_fit_the_timeout_and_a_long_one_turns_handovers_on() {
+fn only_a_timeout_sets_time_limits_and_the_settings_fit_it() {
     let folder = Folder::new();
-    for (option, [timeout, drain, retry], grace, hands_over) in [
-        ("", ["25s", "30s", "10m"], 50, false),
-        (" --timeout 5s", ["5s", "30s", "10m"], 50, false),
-        (" --timeout 30s", ["30s", "35s", "10m"], 55, false),
-        (" --timeout 30.5s", ["30s 500ms", "35s 500ms", "10m"], 56, true),
-        (" --timeout 8m", ["8m", "8m 5s", "24m"], 505, true),
+    let config = folder.ok("init orders --subscription billing");
+    let settings: toml::Table = toml::from_str(&config).unwrap();
+    for key in ["turn_timeout", "drain_within", "hand_over_after"] {
+        assert!(!settings.contains_key(key), "{config}");
+    }
+    assert!(config.contains("grace period of 50 s"), "{config}");
+    for (option, [timeout, drain, retry], grace) in [
+        (" --timeout 5s", ["5s", "30s", "10m"], 50),
+        (" --timeout 30s", ["30s", "35s", "10m"], 55),
+        (" --timeout 30.5s", ["30s 500ms", "35s 500ms", "10m"], 56),
+        (" --timeout 8m", ["8m", "8m 5s", "24m"], 505),
     ] {
         let config = folder.ok(&format!("init orders --subscription billing{option}"));
         for part in [
@@ -59,8 +64,6 @@ fn the_settings_fit_the_timeout_and_a_long_one_turns_handovers_on() {
             format!("\ndrain_within = {drain:?}\n"),
             format!("\nretry_for = {retry:?}\n"),
             format!("grace period of {grace} s"),
-            format!("\n{}hand_over_after = \"2s\"\n", if hands_over { "" } else { "# " }),
-            "All members need version 0.1.6".to_owned(),
         ] {
             assert!(config.contains(&part), "{part}: {config}");
         }

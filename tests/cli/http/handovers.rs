@@ -180,17 +180,16 @@ fn each_command_for_the_key_takes_effect_or_is_refused_on_either_member() {
 }
 
 #[test]
-fn a_forced_retry_that_was_refused_does_not_cancel_the_command_at_a_later_handover() {
+fn a_forced_retry_kills_the_command_before_its_record_runs_again() {
     let folder = folder("5m");
-    let old = Sidecar::start(&folder, &format!("{EXEC} {} --exec {SCRIPT}", options("old")));
-    wait_until(|| folder.read("ran") == "slow\n");
-    folder.run(&admin(&old, "retry a --force")).fails(&["cannot be cancelled"]);
-    leave(&folder, &old);
-    let new = new_command(&folder, "");
-    folder.write("go", "");
-    old.wait().ok();
-    wait_until(|| folder.read("ran") == "slow\nquick\nnext\n");
-    new.stop();
+    let script = "if [ ! -e pid ]; then trap '' TERM; echo $$ > pid; echo hung >> ran; sleep 600; \
+        elif kill -0 $(cat pid); then echo overlap >> ran; else echo $(cat) >> ran; fi";
+    let member = Sidecar::start(&folder, &format!("{EXEC} {} --exec {script}", options("old")));
+    wait_until(|| folder.read("ran") == "hung\n");
+    folder.ok(&admin(&member, "retry a --force"));
+    wait_until(|| folder.read("ran").lines().count() == 3);
+    assert_eq!(folder.read("ran"), "hung\nslow\nnext\n");
+    member.stop();
 }
 
 #[test]
@@ -214,6 +213,8 @@ fn a_forced_retry_reaches_a_peer_that_has_left() {
 #[test]
 fn a_command_that_outlasts_the_drain_is_killed_before_its_record_runs_again() {
     let folder = folder("3s");
+    // Without a timeout, the key would wait until its turn is five minutes old.
+    folder.write("c.toml", folder.read("c.toml") + "\nturn_timeout = \"1m\"");
     let old = old_command(&folder);
     let script = "if kill -0 $(cat pid); then echo overlap; else cat; echo; fi >> ran";
     let new = Sidecar::start(&folder, &format!("{EXEC} {} --exec {script}", options("new")));

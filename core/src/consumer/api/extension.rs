@@ -232,18 +232,6 @@ impl ExtensionHandle<'_> {
         self.0.engine().is_some_and(|it| it.locked(|state| state.running().is_cancelled(turn)))
     }
 
-    /// Whether the turn must end at once, because its member is cut off and another may soon run its key.
-    #[must_use]
-    pub fn is_expired(&self, turn: TurnId) -> bool {
-        self.0.engine().is_some_and(|it| it.locked(|state| state.running().is_expired(turn)))
-    }
-
-    /// Whether the turn keeps running although its partition moves.
-    #[must_use]
-    pub fn is_handed_over(&self, turn: TurnId) -> bool {
-        self.0.engine().is_some_and(|it| it.locked(|state| state.is_handed_over(turn)))
-    }
-
     /// Stops or continues the turn's timeout. Call [`forget_turn_waits`](Self::forget_turn_waits) when the turn ends.
     pub fn set_turn_waiting(&self, turn: TurnId, is_waiting: bool) {
         if let Some(engine) = self.0.engine().filter(|it| it.options().turn_timeout.is_some()) {

@@ -70,12 +70,13 @@ pub(crate) struct Args {
     /// Read retries, failure policies, the ordering key, tenants and limits from this TOML file; options override it
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// How many keys are handled at once [default: 64 with --http, 8 batches with --http-batch, 16 with --exec, otherwise 1]
+    /// How many keys are handled at once, besides as many calls that have run for over 25 s [default: 64 with --http, 8 batches with --http-batch, 16 with --exec, otherwise 1]
     #[arg(long, value_name = "N")]
     pub(super) concurrency: Option<NonZeroU16>,
-    /// End a command or request that has run for this long, such as 30s, 500ms or 5m; it counts as failed [default: no limit]
+    /// End a command or request that has run for this long, such as 30s, 500ms or 5m; it counts as failed
     ///
-    /// An endpoint may still carry out such a request, so it must check ce-fencingtoken.
+    /// An endpoint may still carry out such a request, so it must check ce-fencingtoken. Without this option, a call
+    /// that takes over 25 s holds only its key, and fails after 5 minutes.
     #[arg(long, value_name = "TIME", requires = "handler", value_parser = duration)]
     pub(super) timeout: Option<Duration>,
     /// How long a shutdown or a handoff of partitions waits for running commands and requests [default: 30s]

@@ -1,17 +1,19 @@
 //! Runs the shell command of `--exec`.
+//!
+//! A thread waits for each command, and the turn's future waits for that thread. Dropping the future ends the command
+//! before it returns, so the consumer never gives away a key whose command still runs.
 
 use std::process::{Command, ExitStatus};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
-use std::time::Duration;
-use std::{io, thread};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant};
+use std::{future, io, thread};
 
-use procession::backend::Claim;
-use procession::{Failure, Handle, Turn};
-use procession_core::TurnId;
+use futures::channel::oneshot;
+use procession::{Failure, Turn};
 
 use super::http;
-use super::processes::{self, Group, Processes, kill, terminate};
+use super::processes::{self, Group, Process, Processes, kill, terminate};
 use super::verdict::{Halt, Verdict};
 use crate::commands::token::TOKEN_VARIABLE;
 use crate::error::CliError;
@@ -24,8 +26,8 @@ const PERMANENT: i32 = 65;
 const UNAVAILABLE: i32 = 69;
 const NO_BREAKER: &str = "the command has reported an outage with exit code 69, which spends an attempt; \
     pass --circuit-breaker to make records wait until the outage ends";
-/// How often the turns of the running commands are checked for a cancellation.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+/// A killed process is gone at once, unless it waits for a device.
+const KILLED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The script, and the processes that are running it.
 #[derive(Debug)]
@@ -35,31 +37,35 @@ pub(super) struct Commands {
     processes: Arc<Processes>,
     running: Mutex<Running>,
     breaker_hint: Once,
-    consumer: OnceLock<Handle>,
 }
 
 #[derive(Debug, Default)]
 struct Running {
-    commands: Vec<Started>,
-    is_shutting_down: bool,
+    /// The commands that have neither ended nor been cancelled.
+    groups: Vec<Group>,
+    shutdown: Option<Shutdown>,
     /// The commands that the shutdown has ended.
     interrupted: usize,
 }
 
-#[derive(Debug)]
-struct Started {
-    claim: Claim,
-    turn: TurnId,
-    group: Group,
-    /// It was killed, because its turn was cancelled.
-    is_cancelled: bool,
+#[derive(Clone, Copy, Debug)]
+struct Shutdown {
+    since: Instant,
+    drain_within: Duration,
 }
 
 enum Ended {
     Exited(ExitStatus),
     /// Whatever its exit code was.
     TimedOut(Duration),
-    Cancelled,
+}
+
+/// Ends a command whose turn is dropped.
+struct CancelOnDrop<'a> {
+    commands: &'a Commands,
+    group: Group,
+    /// Disconnects when the command's thread ends.
+    thread: mpsc::Receiver<()>,
 }
 
 impl Commands {
@@ -72,33 +78,18 @@ impl Commands {
             processes,
             running: Mutex::default(),
             breaker_hint: Once::new(),
-            consumer: OnceLock::new(),
         })
     }
 
-    /// Starts a thread that ends the commands of cancelled turns, because the consumer cannot cancel a turn that
-    /// blocks its thread. Call it before the consumer runs.
-    pub(super) fn watch(self: &Arc<Self>, consumer: Handle) -> Result<(), CliError> {
-        self.consumer.get_or_init(|| consumer);
-        let commands = Arc::downgrade(self);
-        let watch = move || {
-            while commands.upgrade().inspect(|commands| commands.kill_cancelled()).is_some() {
-                thread::sleep(CHECK_EVERY);
-            }
-        };
-        thread::Builder::new().spawn(watch).map_err(|e| format!("cannot start a thread: {e}"))?;
-        Ok(())
-    }
-
-    /// Blocks until the command has exited.
-    pub(super) fn run(&self, turn: &Turn, has_breaker: bool) -> Verdict {
+    /// Resolves when the command has exited. Dropping the future ends the command and its children.
+    pub(super) async fn run(self: Arc<Self>, turn: Turn, has_breaker: bool) -> Verdict {
         let halt = |cause: String| {
             let script = &self.script;
             Verdict::Halt(Halt::Error(format!(
                 "cannot run `{script}`: {cause}; nothing was skipped"
             )))
         };
-        let status = match self.wait_for(turn) {
+        let status = match self.execute(turn).await {
             Ok(Some(Ended::Exited(status))) => status,
             Ok(Some(Ended::TimedOut(limit))) => {
                 let cause = format!(
@@ -107,14 +98,8 @@ impl Commands {
                 );
                 return Verdict::Failed(Failure::transient(cause));
             }
-            // The partition's owner runs the record again.
-            Ok(Some(Ended::Cancelled)) => {
-                return Verdict::Failed(Failure::postpone(Duration::ZERO));
-            }
-            // The process is exiting. A killed command has no verdict, so its turn stays open.
-            Ok(None) => loop {
-                thread::park();
-            },
+            // The consumer is about to end. A command that it has ended has no verdict, so the turn stays open.
+            Ok(None) => return future::pending().await,
             Err(e) if e.kind() == io::ErrorKind::ArgumentListTooLong => {
                 let cause = "the key is too long for the variable PROCESSION_KEY";
                 return Verdict::Failed(Failure::permanent(cause));
@@ -144,25 +129,11 @@ impl Commands {
         self.processes.stop();
     }
 
-    pub(super) fn begin_shutdown(&self) {
-        self.running().is_shutting_down = true;
-    }
-
-    /// Ends the commands of partitions that another member is about to get. The consumer ignores their verdicts.
-    /// Commands that were handed over keep running until their turns are cancelled.
-    pub(super) fn revoke(&self, claims: &[Claim]) {
-        let mut running = self.running();
-        let revoked = running.commands.iter().filter(|it| claims.contains(&it.claim));
-        let ended = revoked.filter(|it| !self.is_handed_over(it.turn));
-        let groups: Vec<_> = ended.map(|it| it.group).collect();
-        if running.is_shutting_down {
-            running.interrupted += groups.len();
-            drop(running);
-            terminate(&groups);
-        } else {
-            // A grace period could outlast the rebalance, and a lost partition may have a new owner already.
-            kill(&groups);
-        }
+    /// Call it before the consumer is told, so that the drain has ended here when the consumer cancels its turns.
+    pub(super) fn begin_shutdown(&self, drain_within: Duration) {
+        self.running()
+            .shutdown
+            .get_or_insert_with(|| Shutdown { since: Instant::now(), drain_within });
     }
 
     /// How many commands a shutdown has ended.
@@ -170,38 +141,32 @@ impl Commands {
         self.running().interrupted
     }
 
-    fn is_handed_over(&self, turn: TurnId) -> bool {
-        self.consumer.get().is_some_and(|consumer| consumer.extension().is_handed_over(turn))
-    }
-
-    /// Kills the commands whose keys another member may soon run. A grace period could outlast the lease.
-    fn kill_cancelled(&self) {
-        let Some(consumer) = self.consumer.get().map(Handle::extension) else { return };
-        let running = &mut *self.running();
-        for command in running.commands.iter_mut().filter(|command| !command.is_cancelled) {
-            let turn = command.turn;
-            if consumer.is_expired(turn)
-                || consumer.is_handed_over(turn) && consumer.is_cancelling(turn)
-            {
-                command.is_cancelled = true;
-                running.interrupted += usize::from(running.is_shutting_down);
-                kill(&[command.group]);
-            }
-        }
-    }
-
     fn running(&self) -> MutexGuard<'_, Running> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` after [`stop`](Self::stop).
-    fn wait_for(&self, turn: &Turn) -> io::Result<Option<Ended>> {
-        let Some(mut process) = self.processes.start(&mut self.command(turn))? else {
+    /// `None` if a shutdown has ended the command, or after [`stop`](Self::stop).
+    async fn execute(self: &Arc<Self>, turn: Turn) -> io::Result<Option<Ended>> {
+        let Some(process) = self.processes.start(&mut self.command(&turn))? else {
             return Ok(None);
         };
+        let group = process.group();
+        self.running().groups.push(group);
+        let (is_alive, thread) = mpsc::channel();
+        let _cancels = CancelOnDrop { commands: self, group, thread };
+        let (sender, ended) = oneshot::channel();
+        let commands = Arc::clone(self);
+        thread::Builder::new().spawn(move || {
+            let _is_alive = is_alive;
+            // The turn may have been dropped.
+            let _ = sender.send(commands.wait_for(process, &turn));
+        })?;
+        ended.await.map_err(|_| io::Error::other("the thread that waits for it has panicked"))?
+    }
+
+    /// Lets the command start, and blocks until it has ended.
+    fn wait_for(&self, mut process: Process, turn: &Turn) -> io::Result<Option<Ended>> {
         let (group, (exited, has_exited)) = (process.group(), mpsc::channel::<()>());
-        let started = Started { claim: turn.claim(), turn: turn.id(), group, is_cancelled: false };
-        self.running().commands.push(started);
         let end_after = move |limit: Duration| {
             let is_late = has_exited.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             is_late.then(|| {
@@ -223,13 +188,11 @@ impl Commands {
             Ok(timeout.map_or(Ended::Exited(status), Ended::TimedOut))
         });
         let succeeded = matches!(&ended, Ok(Ended::Exited(status)) if status.success());
-        let is_killed = |it: &Started| it.group == group && it.is_cancelled;
-        let is_cancelled = !succeeded && self.running().commands.iter().any(is_killed);
-        // The children of a cancelled command were killed with it, and the key must not wait until they are reaped.
-        let is_judged = self.processes.finish(&process, !succeeded && !is_cancelled);
-        self.running().commands.retain(|it| it.group != group);
-        let ended = if is_cancelled { Ok(Ended::Cancelled) } else { ended };
-        if is_judged { ended.map(Some) } else { Ok(None) }
+        // The children of a cancelled command were ended with it, and the key must not wait until they are reaped.
+        let ends_children = !succeeded && self.running().groups.contains(&group);
+        let is_judged = self.processes.finish(&process, ends_children);
+        let is_cancelled = !self.running().remove(group);
+        if is_judged && !is_cancelled { ended.map(Some) } else { Ok(None) }
     }
 
     fn command(&self, turn: &Turn) -> Command {
@@ -250,5 +213,37 @@ impl Commands {
             None => command.env_remove("PROCESSION_KEY"),
         };
         command
+    }
+}
+
+impl Running {
+    /// Returns whether the command was still running.
+    fn remove(&mut self, group: Group) -> bool {
+        let index = self.groups.iter().position(|running| *running == group);
+        index.map(|index| self.groups.swap_remove(index)).is_some()
+    }
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        let mut running = self.commands.running();
+        if !running.remove(self.group) {
+            return;
+        }
+        let shutdown = running.shutdown;
+        if shutdown.is_some_and(|shutdown| shutdown.since.elapsed() >= shutdown.drain_within) {
+            // The consumer drops all turns now, one after another, so their commands share one grace period.
+            let mut groups = std::mem::take(&mut running.groups);
+            groups.push(self.group);
+            running.interrupted += groups.len();
+            drop(running);
+            terminate(&groups);
+        } else {
+            running.interrupted += usize::from(shutdown.is_some());
+            drop(running);
+            // A grace period would stop all other turns, and the key may have a new owner already.
+            kill(&[self.group]);
+        }
+        let _ = self.thread.recv_timeout(KILLED_WITHIN);
     }
 }

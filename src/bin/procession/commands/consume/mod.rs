@@ -17,9 +17,9 @@ mod verdict;
 
 use std::error::Error as _;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use procession::{Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Summary, Turn, Warning};
+use futures::FutureExt;
+use procession::{ConsumerBuilder, ErrorKind, Summary, Turn, Warning};
 use procession_core::Remedy;
 
 pub(crate) use self::args::{Args, duration, retention};
@@ -29,7 +29,7 @@ use self::http::{EventSettings, HttpSettings, Push};
 use self::log_name::LogName;
 use self::logs::Logs;
 use self::pipe::Printer;
-use self::verdict::{Halt, Verdict};
+use self::verdict::{Halt, Judge, Verdict};
 use crate::error::CliError;
 use crate::location::Location;
 use crate::output::names::{self, shell_word};
@@ -97,6 +97,9 @@ async fn consume(
     };
     let concurrency = config.concurrency.map_or(default, u16::from).into();
     let mut builder = logs.subscribe().await?;
+    if push.is_none() && args.exec.is_some() {
+        builder = builder.concurrency(concurrency);
+    }
     if let Some(push) = &push {
         builder = settings::for_http(builder, config).runtime(push.runtime());
         crate::open_files::check_limit(push.requests(concurrency));
@@ -111,14 +114,7 @@ async fn consume(
     }
     let commands = args.exec.as_deref().map(|script| Commands::new(script, config.turn_timeout));
     let commands = commands.transpose()?.map(Arc::new);
-    if let Some(commands) = commands.clone() {
-        // A command that outlived the drain would overlap the next run of its record.
-        builder = builder.on_revoked(move |claims| commands.revoke(claims));
-    }
     let consumer = builder.build()?;
-    if let Some(commands) = &commands {
-        commands.watch(consumer.handle())?;
-    }
     sources::report_no_match(args, &consumer.handle());
     keys::copy_pauses(&consumer.handle(), config).await?;
     let endpoint = push.as_ref().map(Push::endpoint);
@@ -127,7 +123,7 @@ async fn consume(
     let (handle, running, called) = (consumer.handle(), commands.clone(), endpoint.clone());
     let shut_down = move || {
         if let Some(all) = &running {
-            all.begin_shutdown();
+            all.begin_shutdown(handle.extension().drain_within());
         }
         if let Some(endpoint) = &called {
             endpoint.begin_shutdown();
@@ -141,19 +137,27 @@ async fn consume(
         }
     })?;
 
-    let result = match push {
-        Some(push) => push.run(consumer).await,
-        None => {
-            stop::on_stdout_closed(shut_down)?;
-            let (running, printer) =
-                (commands.clone(), Printer::new(out, sources::are_several(args)));
+    if push.is_none() {
+        stop::on_stdout_closed(shut_down)?;
+    }
+    let judge = Judge { consumer: consumer.handle(), halt: Arc::clone(&halt) };
+    let result = match (push, commands.clone()) {
+        (Some(push), _) => push.run(consumer).await,
+        (None, Some(commands)) => {
             let has_breaker = consumer.handle().extension().has_circuit_breaker();
-            let handler = move |turn: &Turn| {
-                running
-                    .as_ref()
-                    .map_or_else(|| print(turn, &printer), |all| all.run(turn, has_breaker))
+            let handler = move |turn| {
+                let judge = judge.clone();
+                Arc::clone(&commands)
+                    .run(turn, has_breaker)
+                    .map(move |verdict| judge.result(verdict))
             };
-            run_blocking(consumer, concurrency, handler, Arc::clone(&halt)).await
+            consumer.run(handler).await
+        }
+        (None, None) => {
+            let printer = Printer::new(out, sources::are_several(args));
+            consumer
+                .run_blocking(concurrency, move |turn| judge.result(print(&turn, &printer)))
+                .await
         }
     };
     let interrupted = commands.inspect(|all| all.stop()).map_or(0, |all| all.interrupted())
@@ -196,26 +200,6 @@ fn print_warnings(
             note(&format!("{warning}{advice}"));
         }
     })
-}
-
-async fn run_blocking(
-    consumer: Consumer,
-    threads: usize,
-    handler: impl Fn(&Turn) -> Verdict + Send + Sync + 'static,
-    halt: Arc<OnceLock<Halt>>,
-) -> Result<Summary, Error> {
-    let handle = consumer.handle();
-    let handler = move |turn: Turn| match handler(&turn) {
-        Verdict::Done => Ok(()),
-        Verdict::Failed(failure) => Err(failure),
-        Verdict::Halt(reason) => {
-            halt.get_or_init(|| reason);
-            handle.request_shutdown();
-            // Unlike a failure, this leaves the record unfinished under every policy.
-            Err(Failure::postpone(Duration::ZERO))
-        }
-    };
-    consumer.run_blocking(threads, handler).await
 }
 
 fn print(turn: &Turn, printer: &Printer) -> Verdict {

@@ -1,5 +1,7 @@
 //! Sets up the consumer from the defaults, the configuration file and the options, in that order.
 
+use std::time::Duration;
+
 use procession::{Class, ConsumerBuilder};
 use serde_json::json;
 
@@ -10,6 +12,9 @@ use super::keys;
 use super::log_name::LogName;
 use super::logs::Logs;
 use crate::error::CliError;
+
+/// How much later than the handler the consumer applies a timeout. A command and its children have 5 s each to exit.
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(15);
 
 /// The threads that send requests. One saturates most endpoints, and wakes no other.
 pub(super) fn workers(config: &Config) -> usize {
@@ -27,6 +32,10 @@ pub(super) async fn apply(
     logs: &mut Logs<'_>,
 ) -> Result<ConsumerBuilder, CliError> {
     let mut builder = builder.choose_absent_key().settings(&config.settings);
+    if let Some(limit) = config.turn_timeout {
+        // The handlers end their own calls. This replaces the rule for overdue turns, with its limit of five minutes.
+        builder = builder.turn_timeout(limit.saturating_add(TIMEOUT_MARGIN));
+    }
     if let Some(name) = &config.on_exhausted {
         let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
         builder = builder.on_exhausted(logs.policy(name, setting).await?);

@@ -1,6 +1,9 @@
 //! The result of handling one record.
 
-use procession::Failure;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use procession::{Failure, Handle};
 
 #[derive(Debug)]
 pub(super) enum Verdict {
@@ -15,4 +18,27 @@ pub(super) enum Verdict {
 pub(super) enum Halt {
     PipeClosed,
     Error(String),
+}
+
+/// Turns verdicts into the results of a handler.
+#[derive(Clone)]
+pub(super) struct Judge {
+    pub(super) consumer: Handle,
+    /// The first reason to stop.
+    pub(super) halt: Arc<OnceLock<Halt>>,
+}
+
+impl Judge {
+    pub(super) fn result(&self, verdict: Verdict) -> Result<(), Failure> {
+        match verdict {
+            Verdict::Done => Ok(()),
+            Verdict::Failed(failure) => Err(failure),
+            Verdict::Halt(reason) => {
+                self.halt.get_or_init(|| reason);
+                self.consumer.request_shutdown();
+                // Unlike a failure, this leaves the record unfinished under every policy.
+                Err(Failure::postpone(Duration::ZERO))
+            }
+        }
+    }
 }

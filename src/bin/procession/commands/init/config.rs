@@ -19,18 +19,9 @@ pub(super) fn text(args: &Args) -> String {
     let login = args.log.client.reminder();
     let [parked, controls, progress] =
         [Role::Parked, Role::Controls, Role::Progress].map(|it| it.log_name(&args.subscription));
-    let timeout = args.timeout.unwrap_or(TURN_TIMEOUT);
-    let drain = DRAIN_WITHIN.saturating_add(timeout.saturating_sub(TURN_TIMEOUT));
-    let grace_seconds = drain.saturating_add(EXIT_WITHIN).as_secs_f64().ceil();
-    let retry = RETRY_FOR.max(timeout.saturating_mul(TIMEOUTS_MIN));
-    let [retry_for, turn_timeout, drain_within] = [retry, timeout, drain].map(format_duration);
-    let (proxy_note, comment) = match timeout > DRAIN_WITHIN {
-        true => (
-            "# The service, and any proxy before it, must allow a request to take this long.\n",
-            "",
-        ),
-        false => ("", "# "),
-    };
+    let retry = RETRY_FOR.max(args.timeout.unwrap_or_default().saturating_mul(TIMEOUTS_MIN));
+    let retry_for = format_duration(retry);
+    let time_limits = time_limits(args.timeout);
     let park_retention = match args.park_retention {
         None => String::new(),
         Some(Duration::MAX) => "park_retention = \"unlimited\"\n".to_owned(),
@@ -54,17 +45,33 @@ progress_overflow = {{ beside_source = "{progress}" }}
 # Retry a failing record for this long before its key is parked. The time does not count while the service is down.
 retry_for = "{retry_for}"
 circuit_breaker = true
-# End a request or command that hangs. A request may still run, so the service must check ce-fencingtoken.
-{proxy_note}turn_timeout = "{turn_timeout}"
-# How long a shutdown waits for running requests. Allow a grace period of {grace_seconds} s after SIGTERM.
-drain_within = "{drain_within}"
-# In a deploy, move a partition while its slow requests run on, so that only their keys wait.
-# All members need version 0.1.6 or later first, because an older one would run those keys at the same time.
-{comment}hand_over_after = "2s"
-
+{time_limits}
 # With --http, send requests that proxies and CloudEvents SDKs accept.
 portable_headers = true
 unwrap_events = true
+"#
+    )
+}
+
+/// Without a timeout it sets nothing, because the consumer's defaults repeat no slow call.
+fn time_limits(timeout: Option<Duration>) -> String {
+    let longer = timeout.unwrap_or_default().saturating_sub(TURN_TIMEOUT);
+    let drain = DRAIN_WITHIN.saturating_add(longer);
+    let grace_seconds = drain.saturating_add(EXIT_WITHIN).as_secs_f64().ceil();
+    let grace = format!(
+        "# A shutdown waits for running requests. Allow a grace period of {grace_seconds} s after SIGTERM."
+    );
+    let Some(timeout) = timeout else { return format!("{grace}\n") };
+    let proxy_note = match timeout > DRAIN_WITHIN {
+        true => "# The service, and any proxy before it, must allow a request to take this long.\n",
+        false => "",
+    };
+    let [turn_timeout, drain_within] = [timeout, drain].map(format_duration);
+    format!(
+        r#"# End a request or command that hangs. A request may still run, so the service must check ce-fencingtoken.
+{proxy_note}turn_timeout = "{turn_timeout}"
+{grace}
+drain_within = "{drain_within}"
 "#
     )
 }

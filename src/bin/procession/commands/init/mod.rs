@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// The subscription; on Kafka, the consumer group
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     subscription: String,
-    /// The longest time that a request or command may take, such as 8m; the other settings are fitted to it [default: 25s]
+    /// End a request or command after this time, such as 8m, and fit the other settings to it; for calls of over 5 minutes
     #[arg(long, value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
     /// On Kafka, the retention of the park topic, if it is limited or cannot be read: a time such as 7d, or `unlimited`
