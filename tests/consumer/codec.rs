@@ -72,6 +72,21 @@ fn story(error: &Error) -> String {
     format!("{error:?}")
 }
 
+#[test]
+fn an_error_of_decoding_quotes_no_value_of_the_payload() {
+    #[derive(Debug, Serialize, Deserialize)]
+    enum Step {
+        Paid(u8),
+    }
+    let upgraded = Json::<Step>::version(2).upgrade(1, |old: Step| Ok(old));
+    for payload in [r#"{"Paid": "a, expected 4111"}"#, r#"{"Paid": 4111}"#, r#"{"4111": 1}"#] {
+        for codec in [&Json::new(), &upgraded] {
+            let story = story(&Record::new("a", payload).decode(codec).unwrap_err());
+            assert!(story.contains(", expected ") && !story.contains("4111"), "{story}");
+        }
+    }
+}
+
 /// Counts how often it decodes.
 #[derive(Clone, Default)]
 struct Counting(Arc<AtomicUsize>);

@@ -133,7 +133,7 @@ impl<T> Json<T> {
                 let operation = format!("upgrade from schema version {from}");
                 Error::new(ErrorKind::Corrupt, operation)
                     .with_hint("the upgrade step rejected the payload")
-                    .caused_by(cause)
+                    .caused_by(super::json_errors::without_value(cause))
             })?;
         }
         Ok(json)

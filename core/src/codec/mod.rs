@@ -3,6 +3,8 @@
 #[cfg(feature = "json")]
 mod json;
 #[cfg(feature = "json")]
+mod json_errors;
+#[cfg(feature = "json")]
 mod json_numbers;
 mod typed;
 
@@ -192,6 +194,8 @@ impl Record {
         codec.decode(self.payload(), written).map_err(|cause| {
             let what = if self.payload().is_some() { "payload" } else { "tombstone" };
             let hint = format!("cannot decode the {what} (schema version {written}) as this type");
+            #[cfg(feature = "json")]
+            let cause = json_errors::without_value(cause);
             error(ErrorKind::Corrupt, hint).caused_by(cause)
         })
     }

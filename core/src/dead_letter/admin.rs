@@ -313,7 +313,9 @@ impl Letters {
     /// ```
     ///
     /// A group's error is that of its [first letter](GroupLetters::head), and a redrive that fails again does not change
-    /// it. The comparison is case-sensitive. A key is selected with all its letters, in every partition. A command reads
+    /// it. The comparison is case-sensitive, and includes the letter's `detail`.
+    ///
+    /// A key is selected with all its letters, in every partition. A command reads
     /// the log as one list does, however many groups it selects.
     ///
     /// # Errors
