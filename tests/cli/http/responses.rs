@@ -289,6 +289,17 @@ fn a_receiver_can_refuse_a_request_that_timed_out() {
 }
 
 #[test]
+fn a_request_has_no_deadline_with_the_file_of_init_or_an_unlimited_timeout() {
+    for setting in ["", "turn_timeout = \"unlimited\""] {
+        let (folder, server) = (Folder::new(), Server::start(|_| status(200)));
+        folder.send("log", &[("a", "1")]);
+        folder.write("c.toml", folder.ok("init log --subscription s") + setting);
+        to_end(&folder, &server, "--config c.toml").ok();
+        assert_eq!(server.requests()[0].get("ce-deadline"), None);
+    }
+}
+
+#[test]
 fn the_error_text_of_a_service_is_shown_unchanged() {
     const TEXT: &str = r#"key "7" is over its `budget` or `batch`; set `on_exhausted`"#;
     let (folder, server) = (Folder::new(), Server::start(|_| reply(422, "", TEXT)));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use procession::{ConsumerSettings, GroupKey};
 use procession_core::production::Role;
-use serde::de::Error as _;
+use serde::de::{Error as _, IntoDeserializer};
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
 use toml::de::DeTable;
@@ -53,7 +53,8 @@ pub(super) struct Config {
     pub(super) has_start: bool,
     pub(super) concurrency: Option<NonZeroU16>,
     pub(super) workers: Option<NonZeroU16>,
-    #[serde(deserialize_with = "timeout")]
+    /// `Duration::MAX` is "unlimited".
+    #[serde(deserialize_with = "time_limit")]
     pub(super) turn_timeout: Option<Duration>,
     pub(super) on_exhausted: Option<PolicyName>,
     pub(super) on_permanent: Option<PolicyName>,
@@ -132,6 +133,11 @@ impl Config {
         self.controls.get_or_insert_with(|| log(Role::Controls));
         self.progress_overflow.get_or_insert_with(|| log(Role::Progress));
         self.creates_topics = true;
+    }
+
+    /// When the handler ends a request or a command.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        self.turn_timeout.filter(|limit| *limit != Duration::MAX)
     }
 
     /// The logs of its policies, its controls and its progress.
@@ -228,6 +234,13 @@ fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Er
 
 fn retention<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     super::retention(&String::deserialize(from)?).map(Some).map_err(D::Error::custom)
+}
+
+fn time_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    match String::deserialize(from)? {
+        text if text == "unlimited" => Ok(Some(Duration::MAX)),
+        text => timeout(text.into_deserializer()),
+    }
 }
 
 fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {

@@ -58,7 +58,7 @@ pub(crate) async fn run(mut args: Args, out: Output) -> Result<(), CliError> {
     keys::check(&config)?;
     let push = args.http.open(HttpSettings {
         subscription: &args.subscription,
-        timeout: config.turn_timeout,
+        timeout: config.timeout(),
         events: EventSettings {
             record_headers: config.record_headers.clone(),
             portable_headers: config.portable_headers,
@@ -97,7 +97,10 @@ async fn consume(
     };
     let concurrency = config.concurrency.map_or(default, u16::from).into();
     let mut builder = logs.subscribe().await?;
-    if push.is_none() && args.exec.is_some() {
+    if push.is_some() || args.exec.is_some() {
+        builder = settings::with_timeout(builder, config);
+    }
+    if args.exec.is_some() {
         builder = builder.concurrency(concurrency);
     }
     if let Some(push) = &push {
@@ -110,9 +113,9 @@ async fn consume(
     }
     builder = settings::apply(builder, args, config, logs).await?;
     if !logging::is_service() {
-        builder = print_warnings(builder, args, config, Arc::clone(&halt));
+        builder = print_warnings(builder, args, Arc::clone(&halt));
     }
-    let commands = args.exec.as_deref().map(|script| Commands::new(script, config.turn_timeout));
+    let commands = args.exec.as_deref().map(|script| Commands::new(script, config.timeout()));
     let commands = commands.transpose()?.map(Arc::new);
     let consumer = builder.build()?;
     sources::report_no_match(args, &consumer.handle());
@@ -180,14 +183,9 @@ async fn consume(
 fn print_warnings(
     builder: ConsumerBuilder,
     args: &Args,
-    config: &Config,
     halt: Arc<OnceLock<Halt>>,
 ) -> ConsumerBuilder {
-    let if_stuck = match (&args.exec, config.turn_timeout) {
-        (None, _) => "; standard output is not being read",
-        (Some(_), None) => " with --timeout",
-        (Some(_), Some(_)) => "",
-    };
+    let if_stuck = if args.exec.is_none() { "; standard output is not being read" } else { "" };
     if sources::are_several(args) {
         // A `Warning` has only the number of its log, while its event has the name.
         logging::log_warnings(if_stuck);

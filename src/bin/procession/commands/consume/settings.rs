@@ -25,6 +25,15 @@ pub(super) fn for_http(builder: ConsumerBuilder, config: &Config) -> ConsumerBui
     builder.workers(workers(config)).fence(ClockFence::new())
 }
 
+/// The handlers end their own calls at a timeout. The consumer's replaces the rule for overdue turns, which would fail
+/// a call after five minutes.
+pub(super) const fn with_timeout(builder: ConsumerBuilder, config: &Config) -> ConsumerBuilder {
+    match config.turn_timeout {
+        Some(limit) => builder.turn_timeout(limit.saturating_add(TIMEOUT_MARGIN)),
+        None => builder,
+    }
+}
+
 pub(super) async fn apply(
     builder: ConsumerBuilder,
     args: &Args,
@@ -32,10 +41,6 @@ pub(super) async fn apply(
     logs: &mut Logs<'_>,
 ) -> Result<ConsumerBuilder, CliError> {
     let mut builder = builder.choose_absent_key().settings(&config.settings);
-    if let Some(limit) = config.turn_timeout {
-        // The handlers end their own calls. This replaces the rule for overdue turns, with its limit of five minutes.
-        builder = builder.turn_timeout(limit.saturating_add(TIMEOUT_MARGIN));
-    }
     if let Some(name) = &config.on_exhausted {
         let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
         builder = builder.on_exhausted(logs.policy(name, setting).await?);
