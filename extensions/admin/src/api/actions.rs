@@ -70,7 +70,7 @@ async fn cancel_turns(handle: &Handle, key: &GroupKey) -> Result<bool, Refusal> 
     while turns.iter().any(|turn| handle.extension().is_cancelling(*turn)) {
         if started.elapsed() >= CANCEL_WITHIN {
             handle.extension().keep_turns(&turns);
-            let message = "the turn cannot be cancelled, because it runs a command or a worker process, blocks its \
+            let message = "the turn cannot be cancelled, because it runs in a worker process, blocks its \
                            thread, or is a delivery outside `run`; end that work, or restart the consumer";
             return Err(Refusal::new(StatusCode::CONFLICT, message));
         }
