@@ -108,6 +108,7 @@ def test_healthy_keys_run_on_few_connections_while_a_quarter_of_the_keys_hang(ru
     keys = [f"{'healthy' if number % 4 else 'hung'}-{number}" for number in range(10 * HTTP_CONCURRENCY)]
     healthy = [key for key in keys if key.startswith("healthy")]
     lock, connections, counts, hung, done = threading.Lock(), set(), [], Counter(), Counter()
+    used = set()
 
     def is_open(connection):
         poll = select.poll()
@@ -120,6 +121,7 @@ def test_healthy_keys_run_on_few_connections_while_a_quarter_of_the_keys_hang(ru
     def call(request):
         is_hung = request.key.startswith("hung")
         with lock:
+            used.add(request.connection)
             connections.add(request.connection)
             connections.intersection_update(list(filter(is_open, connections)))
             counts.append(len(connections))
@@ -131,14 +133,18 @@ def test_healthy_keys_run_on_few_connections_while_a_quarter_of_the_keys_hang(ru
     group = Group(run, "postgres")
     run.stack.enter_context(serving(run.port, call, keep_alive=True))
     start_member(run, group, "http")
-    waits = []
-    # The first round has to find the hung keys. In the second, all of them are known.
-    for number, (sent, within_s) in enumerate([(keys, 240), (healthy, 30)], 1):
-        since = time.monotonic()
+
+    def run_round(sent, within_s):
+        since, wanted = time.monotonic(), done.total() + len(healthy)
         for key in sent:
             group.send(key)
-        wait_until(lambda: done.total() == number * len(healthy), "a call for each healthy key", within_s)  # noqa: B023
-        waits.append(round(time.monotonic() - since, 1))
-    print(f"waits_s={waits} hung={len(hung)} connections_max={max(counts)}")
+        wait_until(lambda: done.total() == wanted, "a call for each healthy key", within_s)
+        return round(time.monotonic() - since, 1)
+
+    # The first round has to find the hung keys. The others last until the CLI has replaced its connections.
+    first_s, later_s = run_round(keys, 200), []
+    while sum(later_s) < 40:
+        later_s.append(run_round(healthy, 20))
+    print(f"{first_s=} longest_later_s={max(later_s)} hung={len(hung)} connections_max={max(counts)} used={len(used)}")
     assert len(hung) > 2 * HTTP_CONCURRENCY and max(hung.values()) == 1
     assert max(counts) <= 2 * HTTP_CONCURRENCY
