@@ -13,7 +13,7 @@
 //! | `ADMIN_PEERS` | The replicas, between commas, so that each shows the whole subscription: `http://billing-peers:3000/admin` |
 
 use std::io::{self, Stdout, Write};
-use std::{env, sync::Arc};
+use std::{env, sync::Arc, time::Duration};
 
 use procession::admin::Admin;
 use procession::{BoxError, ConsumerSettings, Failure, KafkaLog, Tokio, Turn, shutdown_signal};
