@@ -239,7 +239,7 @@ impl Pass<'_> {
                 // All are read before any is noted, because a group that has been seen is not looked up again.
                 let mut heads = Vec::new();
                 for parked in self.survey.splits.parked_elsewhere(&sighting) {
-                    heads.push(self.read_parked(parked, &sighting).await?);
+                    heads.push(read_parked(self.engine, self.source, parked, &sighting).await?);
                 }
                 for head in &heads {
                     self.survey.splits.see(head);
@@ -266,21 +266,6 @@ impl Pass<'_> {
         }
         self.survey.splits.set_parked(routing, parked);
         Ok(())
-    }
-
-    /// The first parked record of the group of `successor`. Its record key tells a move from a split.
-    async fn read_parked(
-        &mut self,
-        parked: Parked,
-        successor: &Sighting,
-    ) -> Result<Sighting, Error> {
-        let (engine, partition) = (self.engine, parked.partition);
-        let read = |stored: &Stored| sighting_of(engine, partition, stored);
-        let (mut found, _) =
-            read_offsets(self.source, partition, &[parked.offset].into(), read).await?;
-        let head =
-            found.remove(&parked.offset).flatten().filter(|head| head.group == successor.group);
-        Ok(head.unwrap_or_else(|| successor.of_deleted(parked)))
     }
 
     /// Fails unless the group has finished in all partitions but one, or has moved between them.
@@ -315,6 +300,20 @@ impl Pass<'_> {
         }
         Ok(())
     }
+}
+
+/// The first parked record of the group of `successor`. Its record key tells a move from a split.
+async fn read_parked(
+    engine: &Engine,
+    source: &dyn Log,
+    parked: Parked,
+    successor: &Sighting,
+) -> Result<Sighting, Error> {
+    let read = |stored: &Stored| sighting_of(engine, parked.partition, stored);
+    let (mut found, _) =
+        read_offsets(source, parked.partition, &[parked.offset].into(), read).await?;
+    let head = found.remove(&parked.offset).flatten().filter(|head| head.group == successor.group);
+    Ok(head.unwrap_or_else(|| successor.of_deleted(parked)))
 }
 
 fn sighting_of(engine: &Engine, partition: Partition, stored: &Stored) -> Option<Sighting> {
