@@ -228,6 +228,19 @@ fn bad_urls_and_secrets_are_refused_without_being_shown() {
 }
 
 #[test]
+fn a_request_has_the_host_and_the_target_of_its_url() {
+    for (end, target) in [("/orders?a=1", "/orders?a=1"), ("?a=1", "/?a=1"), ("", "/")] {
+        let (folder, server) = (Folder::new(), Server::start(|_| status(200)));
+        folder.send("log", &[("a", "1")]);
+        let origin = server.url().replace("/orders", "");
+        folder.ok(&format!("consume log --subscription s --until-end --http {origin}{end}"));
+        let request = &server.requests()[0];
+        assert_eq!(request.line, format!("POST {target} HTTP/1.1"));
+        assert_eq!(format!("http://{}", request.header("host")), origin);
+    }
+}
+
+#[test]
 fn connections_are_reused_and_closed_before_a_server_would_close_them() {
     let (folder, server) = (Folder::new(), Server::start(|_| reply(200, "", "thanks")));
     folder.send("log", &[("a", "1"); 50]);

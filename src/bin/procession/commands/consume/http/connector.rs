@@ -1,7 +1,6 @@
 //! Opens connections to the endpoint. Proxy variables are ignored.
 
 use std::error::Error as StdError;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -58,20 +57,6 @@ impl Connector {
             connected.map_err(|_| format!("no connection within {limit:?}"))?.map_err(explain)
         }
         .boxed()
-    }
-}
-
-impl Service<Uri> for Connector {
-    type Response = Connection;
-    type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Connection, BoxError>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        self.connect(uri)
     }
 }
 

@@ -10,16 +10,16 @@ use std::time::{Duration, Instant, SystemTime};
 
 use http_body_util::Full;
 use hyper::body::Bytes;
+use hyper::header::HOST;
 use hyper::{HeaderMap, Method, Request, StatusCode};
-use hyper_util::client::legacy;
-use procession::{BoxError, Failure, Turn};
+use procession::{Failure, Turn};
 use tokio::time::timeout;
 
 use super::batch;
 use super::connector::{Connector, root_cause};
 use super::credentials::Credentials;
 use super::event::Events;
-use super::pool::Pool;
+use super::pool::{ConnectError, Pool};
 use super::refusals::Refusals;
 use super::response::{self, Answer, Meaning};
 use super::service::Service;
@@ -67,7 +67,7 @@ impl Endpoint {
         let connector = Connector::new(&url, connect_within)?;
         Ok(Self {
             service: Arc::new(Service::new(url.clone(), connector.clone())),
-            pool: Pool::new(connector),
+            pool: Pool::new(url.clone(), connector),
             statuses: Statuses::new(subscription),
             events,
             url,
@@ -164,7 +164,7 @@ impl Endpoint {
         let turn = sent.first;
         let record = (turn.partition(), turn.offset());
         self.service.crashes().start(record, sent.others == 0, started)?;
-        let exchange = self.exchange(request, sent.others, started);
+        let exchange = self.pool.exchange(request, sent.others);
         let unanswered = Unanswered { endpoint: self, sent };
         let answer = match self.timeout {
             Some(limit) => timeout(limit, exchange).await.map_err(|_| limit),
@@ -196,15 +196,6 @@ impl Endpoint {
         }
     }
 
-    async fn exchange(
-        &self,
-        request: Request<Full<Bytes>>,
-        others: usize,
-        now: Instant,
-    ) -> Result<Answer, BoxError> {
-        Ok(response::read(self.pool.request(request, now).await?, others).await?)
-    }
-
     fn deadline(&self) -> Option<SystemTime> {
         self.timeout.and_then(|limit| SystemTime::now().checked_add(limit))
     }
@@ -216,9 +207,10 @@ impl Endpoint {
         id: impl Display,
     ) -> Request<Full<Bytes>> {
         self.credentials.add_to(&mut headers, id, &body);
+        headers.entry(HOST).or_insert_with(|| self.url.host_header());
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = self.url.uri();
+        *request.uri_mut() = self.url.target();
         *request.headers_mut() = headers;
         request
     }
@@ -327,7 +319,7 @@ impl Endpoint {
     fn failure_of(&self, error: &(dyn StdError + 'static), turn: &Turn) -> Failure {
         let (url, cause) = (&self.url, root_cause(error));
         let kind = cause.downcast_ref().map(io::Error::kind);
-        if error.downcast_ref().is_some_and(legacy::Error::is_connect) {
+        if error.is::<ConnectError>() {
             self.service.refused();
             return Failure::unavailable(format!("cannot connect to {url}: {cause}"));
         }

@@ -6,6 +6,8 @@ use std::fmt;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use hyper::Uri;
+use hyper::header::HeaderValue;
+use hyper::http::uri::Authority;
 
 const MALFORMED: &str = "expected a URL such as http://localhost:8080/orders";
 const SECRET_BYTES_MIN: usize = 7;
@@ -33,6 +35,23 @@ impl Url {
 
     pub(super) fn uri(&self) -> Uri {
         self.0.clone()
+    }
+
+    /// The path and the query, for the first line of a request.
+    pub(super) fn target(&self) -> Uri {
+        // An empty path reads as "/", but would be written as nothing.
+        let target = self.0.path_and_query().filter(|target| target.as_str() != "/");
+        target.cloned().map(Uri::from).unwrap_or_default()
+    }
+
+    /// It omits the default port of the scheme.
+    pub(super) fn host_header(&self) -> HeaderValue {
+        let default_port = if self.is_https() { 443 } else { 80 };
+        let host = match self.0.port_u16() == Some(default_port) {
+            true => self.0.host(),
+            false => self.0.authority().map(Authority::as_str),
+        };
+        HeaderValue::from_str(host.unwrap_or_default()).expect("a URL's host is a valid header")
     }
 
     pub(super) fn is_https(&self) -> bool {
