@@ -295,7 +295,10 @@ fn a_record_without_a_key_stops_the_consumer_only_until_it_is_skipped() {
     }
     for offset in [10, 16] {
         let world = Virtual::new();
-        let run = builder(&world, &log).until_end().run_local(async |_| Ok::<_, Failure>(()));
+        let run = builder(&world, &log)
+            .absent_key(AbsentKey::Reject)
+            .until_end()
+            .run_local(async |_| Ok::<_, Failure>(()));
         assert_eq!(world.block_on(run).unwrap_err().offset(), Some(Offset::new(offset)));
         assert!(!skip(&log, offset).unwrap().was_finished);
     }
