@@ -141,9 +141,12 @@ impl Node {
         let Some((log, _)) = &self.letters else { return };
         world.counters.count(|c| c.redrives += 1);
         let letters = Letters::new(log.clone());
+        let names = (0..world.plan.subscriptions as usize).map(subscription);
         let order = async move {
-            // Not there, or no room: the next person tries again.
-            let _ = letters.redrive_all().await;
+            for name in names {
+                // Not there, or no room: the next person tries again.
+                let _ = letters.of_subscription(&name).redrive_all().await;
+            }
         };
         world.scheduler.spawn(self.life, Box::pin(order));
     }

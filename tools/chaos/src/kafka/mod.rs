@@ -41,7 +41,7 @@ use crate::history::CombinedHistory;
 use crate::interrupt::Interrupt;
 use crate::merge::{self, Seen};
 use crate::verdict::{Judged, Verdict};
-use crate::worker::redrive_letters;
+use crate::worker::{redrive_all, redrive_letters};
 
 /// What a run is to be.
 #[derive(Clone, Debug, clap::Args)]
@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
     fn calm(&self) -> Result<(), BoxError> {
         let until = Instant::now() + CALM_PATIENCE;
         self.supervisor.calm.store(true, Ordering::Relaxed);
-        block_on(self.letters.redrive_all())?;
+        block_on(redrive_all(&self.letters))?;
         thread::scope(|scope| {
             let drains = ROLES.iter().map(|role| scope.spawn(move || self.drain(role, until)));
             for drain in drains.collect::<Vec<_>>() {

@@ -1,5 +1,6 @@
 //! Records that fail permanently: another policy in each life, and a person who orders everything back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -89,10 +90,24 @@ pub(crate) fn redrive_letters(
     Ok(())
 }
 
+/// Redrives the letters of each subscription that shares the log, and returns their number.
+///
+/// # Errors
+/// If the log cannot be read or written.
+pub(crate) async fn redrive_all(letters: &Letters) -> Result<u64, Error> {
+    let list = letters.list().await?;
+    let names: BTreeSet<&str> = list.iter().map(|entry| &*entry.origin.subscription).collect();
+    let mut count = 0;
+    for name in names {
+        count += letters.of_subscription(name).redrive_all().await?;
+    }
+    Ok(count)
+}
+
 /// All at once, or group by group.
 async fn order(letters: &Letters, all: bool) -> Result<(), Error> {
     if all {
-        return letters.redrive_all().await.map(drop);
+        return redrive_all(letters).await.map(drop);
     }
     for waiting in letters.list().await? {
         letters.redrive(&waiting).await?;

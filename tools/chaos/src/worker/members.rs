@@ -20,7 +20,7 @@ use procession_tokio::Tokio;
 use super::handle::Handler;
 use super::letters::PolicyPlan;
 use super::plant::{self, Plant};
-use super::{World, fail, lag};
+use super::{World, fail, lag, redrive_all};
 
 /// A subscription, and how its members consume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub(crate) fn keep(world: &Arc<World>, kind: Kind) {
 pub(crate) fn drain(world: &Arc<World>) -> Result<(), BoxError> {
     let mut random = Rng::with_seed(world.life.seed);
     let letters = Letters::new(world.letters.clone());
-    while block_on(letters.redrive_all())? > 0 || lag(world) > 0 {
+    while block_on(redrive_all(&letters))? > 0 || lag(world) > 0 {
         let members: Vec<Running> = Kind::ALL
             .into_iter()
             .flat_map(|kind| [kind, kind])

@@ -25,7 +25,7 @@ use procession_ordercheck::Recorder;
 
 pub(crate) use ending::{Ending, PLANNED, fail, get_ready, say};
 pub(crate) use handle::{Handler, Sink};
-pub(crate) use letters::{CASCADING, PolicyPlan, redrive_letters};
+pub(crate) use letters::{CASCADING, PolicyPlan, redrive_all, redrive_letters};
 pub(crate) use members::{Kind, run};
 pub(crate) use plant::Plant;
 pub(crate) use produce::record;
