@@ -185,7 +185,7 @@ fn without_the_setting_the_partition_waits_and_the_member_names_the_key() {
     assert_eq!(site.turns(), ["old 0 0-180", "new 1 180-180", "new 2 180-180"]);
     let [warning] = &site.slow_drains()[..] else { panic!("{:?}", site.slow_drains()) };
     assert!(warning.contains(r#"key "slow" at offset 0"#), "{warning}");
-    assert!(warning.ends_with("set `controls` and `hand_over_after`"), "{warning}");
+    assert!(warning.ends_with("set `controls`"), "{warning}");
 }
 
 #[test]
@@ -212,8 +212,15 @@ fn a_turn_that_fails_after_the_handover_runs_again_at_the_owner() {
 #[test]
 fn a_turn_is_cancelled_at_the_end_of_the_drain() {
     let site = Site::new(&[("slow", "100"), ("slow", "0")]);
-    site.deploy(site.old().drain_within(secs(30)), async |_, _| {});
+    site.deploy(site.old().drain_within(secs(30)).turn_timeout(secs(600)), async |_, _| {});
     assert_eq!(site.turns(), ["old 0 0-40", "new 2 12-12", "new 0 40-140", "new 1 140-140"]);
+}
+
+#[test]
+fn without_a_timeout_a_cancelled_turn_keeps_its_key_for_its_five_minutes() {
+    let site = Site::new(&[("slow", "100"), ("slow", "0")]);
+    site.deploy(site.old().drain_within(secs(30)), async |_, _| {});
+    assert_eq!(site.turns(), ["old 0 0-40", "new 2 12-12", "new 0 300-400", "new 1 400-400"]);
 }
 
 #[test]
@@ -260,7 +267,9 @@ fn a_key_continues_when_a_delayed_renewal_is_stored_after_its_turn_was_cancelled
         }));
         Appending::waiting(Arc::new(Later(Mutex::new(receipt))), 0, 1)
     });
-    site.deploy(site.plain("old").controls(controls).hand_over_after(secs(2)), async |_, _| {});
+    // With a timeout, a cancelled turn does not keep its key.
+    let old = site.plain("old").controls(controls).turn_timeout(secs(600));
+    site.deploy(old, async |_, _| {});
     assert_eq!(site.turns(), ["old 0 0-57", "new 2 12-12", "new 0 60-240", "new 1 240-240"]);
 }
 
