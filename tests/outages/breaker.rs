@@ -74,12 +74,23 @@ fn a_flapping_dependency_parks_nothing() {
 
 #[test]
 fn an_outage_neither_uses_up_a_time_limit_nor_parks_groups_for_space() {
-    let (world, log, builder) = setup(100, 20_000);
+    let (world, _, builder) = setup(100, 20_000);
     let builder = builder
         .retry(Retry::for_up_to(ms(5_000)))
         .budget(procession::Budget::new(800, 1 << 20))
         .park_when_full(MemoryLog::new(1));
-    run_through((world, log, builder), 20_000, |now| now < ms(60_000), Failure::transient);
+    let effects = Effects::default();
+    let handler = async |turn: Turn| {
+        world.sleep(ms(10)).await;
+        if world.elapsed() < ms(60_000) {
+            return Err(Failure::transient("connection refused"));
+        }
+        effects.add(&turn);
+        Ok(())
+    };
+    // `until_end` would not wait for longer than the time limit.
+    let summary = run_during(&world, builder, handler, async |_| world.sleep(ms(180_000)).await);
+    assert_eq!((summary.records_parked, effects.assert_ordered_and_complete(20_000)), (0, 0));
 }
 
 #[test]
