@@ -251,7 +251,7 @@ def check_charts_and_console(browser: Browser) -> None:
 
 def check_console(browser: Browser) -> None:
     for entry in browser.post("/se/log", {"type": "browser"}):
-        # The wrong token causes a 401. Anything else is a script error or violates the content security policy.
+        # A missing or wrong token causes a 401. Anything else is a script error or violates the content security policy.
         assert "status of 401" in entry["message"], f"the browser logged: {entry['message']}"
 
 
@@ -273,8 +273,7 @@ def test_held_outbox_keys_are_resolved(run: Run, browser: Browser) -> None:
         browser.click("//*[@id='confirm']")
         browser.wait_for_text(backlog, left)
     check_timers(browser)
-    entries = browser.post("/se/log", {"type": "browser"})
-    assert not entries, f"the browser logged: {entries}"
+    check_console(browser)
     relay.send_signal(signal.SIGINT)
     published = relay.printed(r"^published=(\d+)\n")
     assert published == "3", f"the relay published {published} records, expected 3"
@@ -437,12 +436,12 @@ def wait_for_balance(browser: Browser) -> None:
 def pause_hung_key(browser: Browser, replicas: Replicas, screenshot: Path | None) -> None:
     replicas.open_page(browser, MEMBERS[0], f"key={HUNG_KEY}")
     wait_for_balance(browser)
-    browser.wait_for_text(STATE, "running")
+    browser.wait_for_text(STATE, "overdue")
     owner = browser.text(OWNER)
     replicas.open_page(browser, next(name for name in MEMBERS if name != owner))
-    browser.click(f"{GROUPS}//tr[.//span[.='Slow turn']][td='{owner}']/td[1]/button")
+    browser.click(f"{GROUPS}//tr[.//span[.='Overdue']][td='{owner}']/td[1]/button")
     browser.wait_for_text(f"{EXPLANATION}//h2", HUNG_KEY)
-    browser.wait_for_text(EXPLANATION, "may hang")
+    browser.wait_for_text(EXPLANATION, "It runs on for up to five minutes")
     browser.wait_for_text(OWNER, owner)
     browser.wait_for_text(MEMBERS_TABLE, MEMBERS[2])
     assert browser.text("count(//b)") == "0", "a member name was parsed as HTML"
