@@ -11,9 +11,10 @@ use procession_core::{
 };
 use sqlx::Pool;
 
-use super::apply::{Applier, InboxHandler};
+use super::apply::Applier;
 use super::consumer::InboxConsumer;
 use super::fence::InboxFence;
+use super::handler::InboxHandler;
 use super::identity::{Entry, Identity};
 use super::shared::Shared;
 use super::{prune, shares};

@@ -1,6 +1,5 @@
 //! Runs a turn in a transaction, and decides which record a failure belongs to.
 
-use std::num::NonZeroU32;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::slice;
 use std::sync::Arc;
@@ -9,12 +8,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use procession_core::{BoxError, BoxFuture, Failure, Handle, Key, Offset, Stored, Turn};
-use sqlx::Transaction;
+use procession_core::{BoxFuture, Failure, Handle, Key, Stored, Turn};
 
 use super::clock::TurnClock;
 use super::commit::{COMMIT, commit};
 use super::group_commit::Committer;
+use super::handler::{InboxHandler, handle, with_only};
 use super::identity::{Entry, Identity};
 use super::lease;
 use super::mark::{MARK, mark, outage};
@@ -25,7 +24,7 @@ use super::timer::Checked;
 use super::transaction::TurnTransaction;
 use crate::database::Database;
 use crate::errors::{Damage, among_sources, classify, damage, failed, is_outage, is_timeout};
-use crate::outbox::timers::{is_timer, without_token};
+use crate::outbox::timers::is_timer;
 use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
 
 /// How often a transaction is repeated at once after a deadlock or a serialization failure, before that counts
@@ -33,21 +32,6 @@ use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
 const CONFLICT_RETRIES: u32 = 4;
 /// How long a failed turn waits for its `ROLLBACK`, which follows any statement that the handler has abandoned.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The function that an [`Inbox`](crate::Inbox) calls: `|tx, turn| Box::pin(async move { … })`.
-pub trait InboxHandler<DB: Database>:
-    for<'t> Fn(&'t mut Transaction<'static, DB>, Turn) -> BoxFuture<'t, Result<(), BoxError>>
-    + Send
-    + Sync
-{
-}
-
-impl<DB: Database, H> InboxHandler<DB> for H where
-    H: for<'t> Fn(&'t mut Transaction<'static, DB>, Turn) -> BoxFuture<'t, Result<(), BoxError>>
-        + Send
-        + Sync
-{
-}
 
 /// Applies the turns of one subscription.
 pub(super) struct Applier<DB: Database> {
@@ -312,31 +296,6 @@ impl<DB: Database> Applier<DB> {
 
 #[cfg(feature = "metrics")]
 const DUPLICATES: &str = "procession.inbox.duplicates";
-
-/// All records of `turn` have marks in `tx`, so the handler is called again for those that it has not read.
-pub(super) async fn handle<DB: Database>(
-    handler: &dyn InboxHandler<DB>,
-    tx: &mut Transaction<'static, DB>,
-    turn: Turn,
-) -> Result<(), BoxError> {
-    for part in turn.until_read() {
-        handler(tx, part).await?;
-    }
-    Ok(())
-}
-
-/// The turn with only the records at `offsets`, which are ascending and not empty.
-pub(super) fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
-    let records = turn.records().iter().filter(|it| offsets.binary_search(&it.offset).is_ok());
-    // Only the first record of a turn can have had earlier attempts.
-    let attempt = NonZeroU32::new(turn.attempt()).filter(|_| offsets[0] == turn.offset());
-    let attempt = attempt.unwrap_or(NonZeroU32::MIN);
-    let mut part =
-        Turn::new(turn.id(), turn.claim(), attempt, records.map(without_token).collect());
-    part.set_log(turn.record_id().log);
-    part.set_lease(turn.fencing_token().map(|token| token.serial));
-    part
-}
 
 /// Rolls back, which also shows whether the connection is to blame.
 async fn roll_back<DB: Database>(

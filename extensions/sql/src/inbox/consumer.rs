@@ -8,7 +8,8 @@ use futures::{Stream, TryStreamExt};
 use procession_core::{Consumer, Delivery, Error, Handle, Summary, Turn};
 use tracing::Instrument;
 
-use super::apply::{Applier, InboxHandler};
+use super::apply::Applier;
+use super::handler::InboxHandler;
 use crate::database::Database;
 
 /// A [`Consumer`] whose turns go through an [`Inbox`](crate::Inbox). Built by [`Inbox::build`](crate::Inbox::build).

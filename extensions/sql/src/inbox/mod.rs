@@ -8,6 +8,7 @@ mod commit;
 mod consumer;
 mod fence;
 mod group_commit;
+mod handler;
 mod history;
 mod identity;
 mod lease;
@@ -23,8 +24,8 @@ mod transaction;
 mod typed;
 
 pub use api::Inbox;
-pub use apply::InboxHandler;
 pub use consumer::{InboxConsumer, InboxDelivery};
+pub use handler::InboxHandler;
 pub(crate) use identity::is_event;
 pub(crate) use tables::{Mark, find_marks, pruned_below};
 pub use typed::typed;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use procession_core::{BoxError, BoxFuture, Codec, Turn};
 use sqlx::Transaction;
 
-use super::apply::{InboxHandler, with_only};
+use super::handler::{InboxHandler, with_only};
 use crate::database::Database;
 
 /// Adapts a handler of decoded values for an [`Inbox`](crate::Inbox), as [`typed`](procession_core::typed) does for a

@@ -10,7 +10,7 @@ use futures::future::{Either, select};
 use procession_core::{Offset, Turn};
 
 use crate::database::Database;
-use crate::inbox::apply::{InboxHandler, handle, with_only};
+use crate::inbox::handler::{InboxHandler, handle, with_only};
 use crate::inbox::transaction::TurnTransaction;
 
 /// The turn's end.

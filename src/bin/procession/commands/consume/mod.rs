@@ -13,6 +13,7 @@ mod pipe;
 mod processes;
 mod settings;
 mod sources;
+mod times;
 mod verdict;
 
 use std::error::Error as _;
@@ -22,13 +23,14 @@ use futures::FutureExt;
 use procession::{ConsumerBuilder, ErrorKind, Summary, Turn, Warning};
 use procession_core::Remedy;
 
-pub(crate) use self::args::{Args, duration, retention};
+pub(crate) use self::args::Args;
 use self::config::{Config, PolicyName};
 use self::exec::Commands;
 use self::http::{EventSettings, HttpSettings, Push};
 use self::log_name::LogName;
 use self::logs::Logs;
 use self::pipe::Printer;
+pub(crate) use self::times::{duration, retention};
 use self::verdict::{Halt, Judge, Verdict};
 use crate::error::CliError;
 use crate::location::Location;
