@@ -22,7 +22,8 @@ use crate::output::{Output, names};
   procession parked list --log letters/parked
   procession parked redrive --log letters/parked case-7
 
-Exit codes: 0 success, 1 failed, not found or refused, 2 bad usage, 130 or 143 forced to exit by a signal.")]
+Exit codes: 0 success, 1 failed, not found or refused, 2 bad usage, 3 records were parked under --until-end,
+130 or 143 forced to exit by a signal.")]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -162,7 +162,8 @@ pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Outcome {
     let Some(member) = owners.into_iter().find_map(|it| it.runs_on) else { return (status, body) };
     let cause = format!(
         "the key's turn still runs on the member {member}, which has handed its partition over and was not reached; \
-         repeat it at the admin address of {member}, or kill that process, after which the key runs again within 45 s"
+         repeat it at the admin address of {member}, or wait: once that process has ended, the key runs again within \
+         five minutes"
     );
     body["complete"] = json!(false);
     // As in `alone`, the status stays 200 without peers.
