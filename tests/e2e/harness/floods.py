@@ -139,7 +139,9 @@ class Flood:
         figures = self._figures(since)
         for member in self.group.members:
             assert member.process.is_running(), member.process.summary()
-            assert ERROR in member.process.errors(), f"no bad record has failed on {member.process.summary()}"
+            # HTTP push logs only the status of a response.
+            error = "answered 500" if self._handler == "http" else ERROR
+            assert error in member.process.errors(), f"no bad record has failed on {member.process.summary()}"
         for member in self.group.members:
             assert member.process.stop() == 0, member.process.summary()
         return figures
