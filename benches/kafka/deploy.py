@@ -113,6 +113,8 @@ class Deploy:
             init = [self.args.cli, "init", self.log, "--subscription", self.topic]
             subprocess.run(init, stdout=subprocess.DEVNULL, check=True)
             settings += f'controls = "{self.log}-controls"\nhand_over_after = "2s"\n'
+        else:
+            settings += 'hand_over_after = "unlimited"\n'
         self.config.write_text(settings)
         for _ in range(MEMBERS):
             self.add_member()
