@@ -20,6 +20,7 @@ mod gates;
 mod handoffs;
 mod handovers;
 mod names;
+mod pooler;
 mod real_threads;
 mod sessions;
 mod several_logs;

@@ -103,8 +103,8 @@ pub enum HealthProblem {
     },
     /// For a minute, no turn has started or a full partition has not been read, although a worker is free and records
     /// wait that no pause, limit, delay or failure of their own explains. It also applies while the cause of the warning
-    /// `PartitionWaits` or `StreamNotPolled` lasts, and while turns that have run for 90 s use up the concurrency.
-    /// The consumer stays ready.
+    /// `PartitionWaits` or `StreamNotPolled` lasts, while turns that have run for 90 s use up the concurrency, and while
+    /// fewer turns run because more have kept the member from renewing its lease. The consumer stays ready.
     ///
     /// Remedy: Follow `cause`, and explain the oldest keys in the status.
     #[non_exhaustive]

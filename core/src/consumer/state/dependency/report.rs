@@ -11,8 +11,19 @@ use crate::wording;
 
 /// Keys still finish if a turn has succeeded within this time.
 const FINISHED_WITHIN: Duration = Duration::from_secs(10);
+/// The cause of [`Pushback::Cancellation`].
+const IN_OWN_WAY: &str = "this member renewed its lease or session only after it had cancelled its turns; if they \
+    take all connections of a pooler such as PgBouncer, lower the concurrency or give the pooler more";
 
 impl Dependency {
+    /// A message for the health, while turns wait because more have kept the member from renewing its lease.
+    pub(in crate::consumer::state) fn describe_cancellation(&self) -> Option<String> {
+        let limit = &self.consumer.limit;
+        let turns = limit.places().filter(|places| limit.running() >= *places)?;
+        matches!(limit.cause()?, Pushback::Cancellation(_))
+            .then(|| format!("the concurrency is lowered to {turns}, because {IN_OWN_WAY}"))
+    }
+
     /// The latest error, if records wait because the service is down for the whole consumer.
     pub(in crate::consumer::state) fn outage(&self) -> Option<&str> {
         (self.is_down(None) && self.has_failures()).then(|| self.consumer.errors.last())
@@ -46,6 +57,7 @@ impl Dependency {
             let cause = match caller.limit.cause()? {
                 Pushback::Timeout(timeout) => format!("calls have timed out after {timeout:.0?}"),
                 Pushback::Refusal(_) => "the service has refused more calls (429)".to_owned(),
+                Pushback::Cancellation(_) => IN_OWN_WAY.to_owned(),
             };
             parts.push(format!("the concurrency is lowered to {turns}, because {cause}"));
         }

@@ -72,6 +72,7 @@ impl State {
         let mut health = Health::of(problems.collect());
         // A member that is not ready has a better explanation.
         let cause = if health.ready { self.stall_cause(now) } else { None };
+        let cause = cause.or_else(|| self.dependency.describe_cancellation());
         if let Some(cause) = cause.or_else(|| self.describe_full_window()) {
             health.problems.push(HealthProblem::Stalled { cause });
         }
