@@ -273,29 +273,52 @@ fn a_key_continues_when_a_delayed_renewal_is_stored_after_its_turn_was_cancelled
     assert_eq!(site.turns(), ["old 0 0-57", "new 2 12-12", "new 0 60-240", "new 1 240-240"]);
 }
 
-#[test]
-fn an_owner_that_starts_after_a_kill_waits_for_a_whole_lease() {
-    let site = Site::new(&SLOW);
-    let [old, first, second] =
-        [site.old(), site.new_member(), site.new_member()].map(|builder| builder.build().unwrap());
-    let handles = [&old, &first, &second].map(Consumer::handle);
-    let killed = async {
-        select(pin!(site.work("old", old)), pin!(site.world.sleep(secs(30)))).await;
+/// The old member is shut down at 10 s, and runs until `old_ends_at`. From then on, a new process takes over the
+/// partition every 20 s, until one has run both records. Returns when the first has begun again.
+fn repeat_among_deploys(old: impl FnOnce(&Site) -> ConsumerBuilder, old_ends_at: Duration) -> u64 {
+    let site = Site::new(&[("slow", "100"), ("slow", "0")]);
+    let old = old(&site).build().unwrap();
+    let handle = old.handle();
+    let old_run = async {
+        select(pin!(site.work("old", old)), pin!(site.world.sleep(old_ends_at))).await;
     };
     let owners = async {
         site.world.sleep(secs(10)).await;
-        site.work("first", first).await;
-        site.work("second", second).await;
-    };
-    let shutdowns = async {
-        for (handle, after) in handles.iter().zip([10, 50, 1000]) {
-            site.world.sleep(secs(after)).await;
-            handle.request_shutdown();
+        handle.request_shutdown();
+        while site.turns().len() < 3 {
+            assert!(site.world.elapsed() < secs(1000), "the key still waits");
+            let owner = site.new_member().build().unwrap();
+            let handle = owner.handle();
+            let deploy = async {
+                site.world.sleep(secs(20)).await;
+                handle.request_shutdown();
+            };
+            let run = owner.run_local(async |turn: Turn| {
+                let at = site.world.elapsed().as_secs();
+                let ran = Ran { member: "new", offset: turn.offset().get(), from: at, to: at };
+                site.turns.borrow_mut().push(ran);
+                Ok::<_, Failure>(())
+            });
+            join(run, deploy).await.0.unwrap();
         }
     };
-    site.world.block_on(join3(killed, owners, shutdowns));
-    // The second owner starts at 60 s, and cannot tell how old the last renewal is.
-    assert_eq!(site.turns(), ["old 0 0-30", "second 0 105-285", "second 1 285-285"]);
+    site.world.block_on(join(old_run, owners));
+    let turns = site.turns.borrow();
+    assert_eq!(Vec::from_iter(turns.iter().map(|turn| turn.offset)), [0, 0, 1]);
+    turns[1].from
+}
+
+#[test]
+fn owners_that_replace_each_other_share_the_wait_for_a_killed_member() {
+    // Its last renewal was at 32 s.
+    let from = repeat_among_deploys(Site::old, secs(35));
+    assert!((77..=83).contains(&from), "{from}");
+}
+
+#[test]
+fn owners_that_replace_each_other_share_the_five_minutes_of_a_cancelled_turn() {
+    let from = repeat_among_deploys(|site| site.old().drain_within(secs(30)), secs(60));
+    assert!((300..=345).contains(&from), "{from}");
 }
 
 #[test]

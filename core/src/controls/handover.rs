@@ -10,15 +10,25 @@
 //!
 //! `FORMAT` is 1, and a later format keeps the first three fields. `MEMBER` and `KEY` are escaped like the names of
 //! controls. Keys are stored whole, because two keys with one hash would share a result.
+//!
+//! The owner of the partition stores a [`Note`] beside an entry that is not renewed. Releases before 0.2 ignore it.
+//!
+//! ```text
+//! name:  turns LOG PARTITION EPOCH waited
+//! value: HASH_OF_THE_ENTRY WAITED_MS
+//! ```
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use siphasher::sip::SipHasher13;
+
 use super::encoding::{escape, unescape};
 use crate::types::{AbsentKey, Epoch, GroupKey, LogUuid, Offset, Partition};
 
 const PREFIX: &str = "turns ";
+const NOTE_SUFFIX: &str = " waited";
 const FORMAT: &str = "1";
 
 /// How long an entry holds its keys without a renewal.
@@ -76,7 +86,44 @@ pub(crate) struct Entry {
     pub(crate) turns: BTreeMap<Group, TurnState>,
 }
 
+/// Says that an entry was stored at least `waited` before the note, so that a later owner need not wait again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Note {
+    /// Identifies one renewal. Its number would not, because a name can be used again.
+    pub(crate) entry_hash: u64,
+    pub(crate) waited: Duration,
+}
+
+impl Note {
+    /// The hash of an entry's stored value.
+    pub(crate) fn hash(entry: &str) -> u64 {
+        SipHasher13::new().hash(entry.as_bytes())
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (hash, waited_ms) = text.split_once(' ')?;
+        let waited = Duration::from_millis(waited_ms.parse().ok()?);
+        Some(Self { entry_hash: u64::from_str_radix(hash, 16).ok()?, waited })
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x} {}", self.entry_hash, self.waited.as_millis())
+    }
+}
+
 impl Name {
+    /// The name of the entry's [`Note`].
+    pub(crate) fn of_note(self) -> String {
+        format!("{self}{NOTE_SUFFIX}")
+    }
+
+    /// The inverse of [`of_note`](Self::of_note).
+    pub(crate) fn parse_note(text: &str) -> Option<Self> {
+        Self::parse(text.strip_suffix(NOTE_SUFFIX)?)
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let [log, partition, epoch] = text.strip_prefix(PREFIX)?.split(' ').collect::<Vec<_>>()[..]
         else {
@@ -191,6 +238,17 @@ impl fmt::Display for Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stored_form_of_a_note_is_stable_and_is_no_entry() {
+        let text = "turns 000000000000000000000000000000ab 3 7 waited";
+        assert_eq!(Name::parse_note(text).unwrap().of_note(), text);
+        assert!(is_handover(text) && Name::parse(text).is_none());
+
+        let note = Note { entry_hash: 0xcd, waited: Duration::from_secs(6) };
+        let text = "00000000000000cd 6000";
+        assert_eq!((note.to_string().as_str(), Note::parse(text)), (text, Some(note)));
+    }
 
     #[test]
     fn the_stored_form_is_stable() {

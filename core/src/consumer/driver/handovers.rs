@@ -13,7 +13,7 @@ use super::controls::refresh;
 use super::wait::{RETRY_AFTER, changed_before, report_if_slow, sleep, sleep_until, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::controls::handover::{Entry, Name};
+use crate::controls::handover::{Entry, Name, Note};
 use crate::runtime::{BoxFuture, later};
 use crate::signal::Seen;
 use crate::types::{HandoverMarks, PartitionId};
@@ -40,6 +40,9 @@ pub(super) async fn run(engine: &Engine) -> Infallible {
                 step.writes.into_iter().map(|(name, entry)| write(engine, name, entry).boxed()),
             );
             jobs.extend(step.removals.into_iter().map(|name| remove(engine, name).boxed()));
+            jobs.extend(
+                step.notes.into_iter().map(|(name, note)| put_note(engine, name, note).boxed()),
+            );
             if step.loads {
                 jobs.push(load(engine).boxed());
             }
@@ -80,6 +83,12 @@ async fn remove(engine: &Engine, name: Name) {
     if store.put(&name.to_string(), None).await.is_ok() {
         _ = refresh(engine).await;
     }
+}
+
+/// A note that is not stored only lengthens the wait of a later owner. The next load repeats a removal.
+async fn put_note(engine: &Engine, name: Name, note: Option<Note>) {
+    let Some(store) = &engine.options().controls else { return };
+    _ = store.put(&name.of_note(), note.map(|note| note.to_string()).as_deref()).await;
 }
 
 async fn load(engine: &Engine) {

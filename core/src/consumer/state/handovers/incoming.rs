@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::RETRY_AFTER;
-use crate::controls::handover::{Entry, Group, LEASE, Name, Place, TurnState};
+use super::notes::{Noted, notes_in};
+use crate::controls::handover::{Entry, Group, LEASE, Name, Note, Place, TurnState};
 use crate::runtime::later;
 use crate::sorted_map::SortedMap;
 use crate::types::{
@@ -28,14 +29,17 @@ pub(in crate::consumer::state) struct Incoming {
     loaded_at: Option<Instant>,
     /// No load for an expiry begins earlier. `None` while one is in flight.
     load_at: Option<Option<Instant>>,
+    /// The notes in owned partitions that have outlasted their entries.
+    spent_notes: Vec<Name>,
 }
 
 struct Seen {
     entry: Entry,
     /// The renewal that the last load showed. After a late write, it is lower than that of `entry`.
     loaded: u64,
-    /// When a load first showed that renewal.
+    /// When a load first showed that renewal, here or, by its note, to an earlier owner.
     since: Instant,
+    noted: Noted,
     /// A load that began a whole lease later has shown no newer one.
     is_expired: bool,
     removed_at: Option<Instant>,
@@ -78,6 +82,7 @@ pub(in crate::consumer::state) struct Changes {
     /// A held turn may now run or finish.
     pub(in crate::consumer::state) frees_keys: bool,
     pub(in crate::consumer::state) changes_marks: bool,
+    pub(in crate::consumer::state) changes_timers: bool,
     /// The owned partitions with an entry that has just expired, and that entry's member.
     pub(in crate::consumer::state) expired: Vec<(PartitionId, String)>,
     /// All entries that have just expired with a running turn, including those of other members' partitions.
@@ -98,13 +103,14 @@ impl Incoming {
             has_results: false,
             loaded_at: None,
             load_at: Some(None),
+            spent_notes: Vec::new(),
         }
     }
 
     /// Whether every turn may run, and no entry needs a timer.
     #[inline]
     pub(in crate::consumer::state) fn is_idle(&self) -> bool {
-        self.entries.is_empty() && !self.has_results
+        self.entries.is_empty() && !self.has_results && self.spent_notes.is_empty()
     }
 
     /// Applies a load of the stored controls that `began` then.
@@ -116,6 +122,7 @@ impl Incoming {
     ) -> Changes {
         let mut loaded = Changes::default();
         self.loaded_at = Some(began);
+        let notes = notes_in(stored);
         let stored: BTreeMap<_, _> =
             stored.iter().filter_map(|(name, value)| Some((Name::parse(name)?, value))).collect();
         let before = self.entries.len();
@@ -135,12 +142,15 @@ impl Incoming {
                 Some(_) => {}
                 None => {
                     let (since, is_expired, removed_at) = (now, false, None);
-                    let seen = Seen { entry, loaded: renewal, since, is_expired, removed_at };
+                    let noted = Noted::new(value);
+                    let seen =
+                        Seen { entry, loaded: renewal, since, noted, is_expired, removed_at };
                     self.entries.insert(name, seen);
                     loaded.frees_keys = true;
                 }
             }
         }
+        loaded.changes_timers = self.load_notes(notes, now);
         for (name, seen) in &mut self.entries {
             if !seen.is_expired && seen.expires_at() <= began {
                 seen.is_expired = true;
@@ -156,6 +166,49 @@ impl Incoming {
             loaded.changes_marks |= self.settle(id);
         }
         loaded
+    }
+
+    /// Shortens the waits by those of earlier owners. Returns whether something is now due sooner.
+    fn load_notes(&mut self, notes: BTreeMap<Name, Note>, now: Instant) -> bool {
+        self.spent_notes.clear();
+        let mut is_sooner = false;
+        for (name, note) in notes {
+            let is_owned = self.owns(name.place);
+            match self.entries.get_mut(&name) {
+                // After a late write, the lease has started again.
+                Some(seen) if seen.loaded != seen.entry.renewal => {}
+                Some(seen) => {
+                    if let Some(since) = seen.noted.load(note, now).filter(|at| *at < seen.since) {
+                        seen.since = since;
+                        is_sooner = true;
+                    }
+                }
+                None if is_owned => self.spent_notes.push(name),
+                None => {}
+            }
+        }
+        is_sooner || !self.spent_notes.is_empty()
+    }
+
+    /// The notes to store now, and with `None` those to remove.
+    pub(in crate::consumer::state) fn take_notes(
+        &mut self,
+        now: Instant,
+    ) -> Vec<(Name, Option<Note>)> {
+        let mut notes = Vec::from_iter(self.spent_notes.drain(..).map(|name| (name, None)));
+        for (name, seen) in &mut self.entries {
+            if seen.needs_notes()
+                && self.claims.values().any(|claimed| claimed.place == name.place)
+                && let Some(note) = seen.noted.take(seen.since, now)
+            {
+                notes.push((*name, Some(note)));
+            }
+        }
+        notes
+    }
+
+    fn owns(&self, place: Place) -> bool {
+        self.claims.values().any(|claimed| claimed.place == place)
     }
 
     /// Why a claim with these marks must hold its whole partition, if it must. The claim first loaded the controls at
@@ -337,7 +390,10 @@ impl Incoming {
         now: Instant,
     ) -> Option<Instant> {
         let removals = self.entries.keys().filter_map(|name| self.removes_at(*name, &reads));
-        removals.chain(self.loads_at()).filter(|at| *at > now).min()
+        let awaited =
+            self.entries.iter().filter(|(name, seen)| seen.needs_notes() && self.owns(name.place));
+        let notes = awaited.map(|(_, seen)| seen.noted.due_at(seen.since));
+        removals.chain(notes).chain(self.loads_at()).filter(|at| *at > now).min()
     }
 
     fn loads_at(&self) -> Option<Instant> {
@@ -417,6 +473,10 @@ fn is_usable(ordering: Option<u32>, entry: &Entry) -> bool {
 impl Seen {
     fn expires_at(&self) -> Instant {
         later(self.since, self.entry.lease)
+    }
+
+    fn needs_notes(&self) -> bool {
+        self.holds() && self.loaded == self.entry.renewal
     }
 
     fn holds(&self) -> bool {

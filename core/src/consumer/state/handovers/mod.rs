@@ -14,6 +14,7 @@
 //! `docs/design/handoffs.md` has the reason for each rule.
 
 mod incoming;
+mod notes;
 mod outgoing;
 #[cfg(test)]
 mod tests;

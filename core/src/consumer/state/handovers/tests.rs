@@ -232,7 +232,8 @@ fn a_lease_ends_when_a_load_that_began_after_it_shows_no_renewal() {
     let mut incoming = owner(RUNNING, HandoverMarks::new());
     let renewed = "1 2 45000 0 old runs,3,0,=a";
     load(&mut incoming, renewed, 10.0);
-    assert_eq!(incoming.next_at(|_| true, at(10.0)), Some(at(55.0)));
+    assert_eq!(incoming.take_notes(at(54.0)).len(), 1);
+    assert_eq!(incoming.next_at(|_| true, at(54.0)), Some(at(55.0)));
     let slow =
         incoming.load(&[(name().to_string(), renewed.to_owned())].into(), at(54.0), at(60.0));
     assert!(slow.expired.is_empty() && passage(&incoming, "a", 3) == Passage::Hold);
@@ -240,6 +241,23 @@ fn a_lease_ends_when_a_load_that_began_after_it_shows_no_renewal() {
     assert!(incoming.take_load(at(60.0)) && !incoming.take_load(at(60.0)));
     assert_eq!(load(&mut incoming, renewed, 60.0).expired, [(PARTITION, "old".to_owned())]);
     assert_eq!(passage(&incoming, "a", 3), Passage::Run);
+}
+
+#[test]
+fn a_note_shortens_the_wait_only_for_its_own_renewal_and_is_removed_after_its_entry() {
+    let mut first = owner(RUNNING, HandoverMarks::new());
+    assert_eq!(first.take_notes(at(5.0)), []);
+    let [(_, Some(note))] = first.take_notes(at(30.0))[..] else { panic!("no note") };
+    let note = (name().of_note(), note.to_string());
+    for (entry, expires) in [(RUNNING, true), ("1 2 45000 0 old runs,3,0,=a", false)] {
+        let stored = BTreeMap::from([(name().to_string(), entry.to_owned()), note.clone()]);
+        let mut second = Incoming::new(Some(0), None);
+        second.load(&stored, at(100.0), at(100.0));
+        assert!(second.load(&stored, at(114.0), at(114.0)).expired_names.is_empty());
+        assert_eq!(second.load(&stored, at(115.0), at(115.0)).frees_keys, expires);
+    }
+    first.load(&[note].into(), at(50.0), at(50.0));
+    assert_eq!(first.take_notes(at(50.0)), [(name(), None)]);
 }
 
 #[test]
