@@ -93,7 +93,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
 BEGIN
     PERFORM procession_log_raise_emptied()
     WHERE EXISTS (SELECT FROM procession_logs) OR EXISTS (SELECT FROM procession_log_ticks);
-    RETURN 11;
+    RETURN 12;
 END
 $$;
 

@@ -166,7 +166,10 @@ BEGIN
         v_shift_ms := greatest(v_shift_ms - least(p_lease_ms / 2, 1000), 0);
     END IF;
     IF v_sequence IS NOT NULL AND v_shift_ms <> 0 THEN
-        UPDATE procession_log_members m SET renewed_ms = l.renewed_ms + v_shift_ms, heartbeat = NULL
+        -- Slow commits look like an outage too. The others keep their heartbeats, or they would all queue for this
+        -- lock. Only after the clock went back would a heartbeat's time undo the shift.
+        UPDATE procession_log_members m
+        SET renewed_ms = l.renewed_ms + v_shift_ms, heartbeat = CASE WHEN v_shift_ms > 0 THEN m.heartbeat END
         FROM procession_log_leases(v_this) l WHERE (m.subscription, m.id) = (l.subscription, l.id);
     END IF;
 
@@ -189,7 +192,7 @@ BEGIN
     -- This counts as a beat too. Otherwise the renewals of many members would make every next beat late. One write
     -- in 50 ms is enough.
     UPDATE procession_log_heartbeats SET renewed_ms = v_now
-    WHERE id = p_heartbeat AND origin = v_origin AND renewed_ms BETWEEN v_now - least(p_lease_ms / 2, 1000) AND v_now - 50;
+    WHERE id = p_heartbeat AND origin = v_origin AND renewed_ms BETWEEN v_now - p_lease_ms / 2 AND v_now - 50;
     INSERT INTO procession_log_heartbeats SELECT p_heartbeat, v_now, v_origin WHERE p_heartbeat IS NOT NULL
     ON CONFLICT DO NOTHING;
     IF FOUND THEN

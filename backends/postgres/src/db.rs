@@ -120,6 +120,18 @@ impl Db {
         Self { pool, dedicated, tasks: dispatcher(), is_strict, schema }
     }
 
+    /// Like [`dedicated`](Self::dedicated), but returns once it has logged in.
+    pub(crate) async fn log_in(&self, operation: &str) -> Result<Self, Error> {
+        let db = self.dedicated();
+        if let Some(Dedicated { connection, .. }) = db.dedicated.as_deref() {
+            connection
+                .open(db.pool())
+                .await
+                .map_err(|error| failed(operation.to_owned(), error))?;
+        }
+        Ok(db)
+    }
+
     pub(crate) fn in_schema(self, schema: Schema) -> Self {
         Self { schema, ..self }
     }

@@ -59,7 +59,8 @@ pub fn migrations() -> Vec<Migration> {
         "0008_controls",
         "0009_letters",
         "0010_restores",
-        "0011_clients"
+        "0011_clients",
+        "0012_slow_commits"
     );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }

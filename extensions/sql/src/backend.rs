@@ -40,6 +40,16 @@ impl KeptConnection {
     /// After this time the connection passes through its pool again, whose hooks and lifetime then apply.
     const KEEP_FOR: Duration = Duration::from_secs(10);
 
+    /// Takes the connection for the next statement, which usually means a login.
+    ///
+    /// # Errors
+    /// That of the pool.
+    pub async fn open(&self, pool: &PgPool) -> sqlx::Result<()> {
+        let session = Session::acquire(pool).await?;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((session, Instant::now()));
+        Ok(())
+    }
+
     /// Runs statements like [`on_connection`].
     ///
     /// # Errors

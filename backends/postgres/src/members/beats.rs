@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 
 use procession_core::Leaseholder;
 
-/// The longest time between two beats that is not an outage, as in `procession_log_renew_with`.
-const GAP_MAX: Duration = Duration::from_secs(1);
-/// A member that was answered this recently is not asked to join a beat.
+/// A member whose last renewal was sent this recently is not asked to join a beat.
 const RECENT: Duration = Duration::from_millis(100);
 
 pub(super) struct Beats {
@@ -24,7 +22,10 @@ struct Attached {
     /// What its row has. `None` if that is unknown, or if it has asked for more.
     stored: Option<Leaseholder>,
     lease: Duration,
-    answered_at: Instant,
+    /// When its last statement was sent.
+    renewed_at: Instant,
+    /// When it was last answered, or had a request waiting.
+    heard_at: Instant,
 }
 
 impl Beats {
@@ -36,9 +37,13 @@ impl Beats {
         self.id
     }
 
-    /// Takes a new id if a member is silent, because beats must not keep its lease.
-    pub(super) fn check(&mut self, now: Instant) {
-        if self.members.values().any(|it| now.duration_since(it.answered_at) > it.lease / 2) {
+    /// Takes a new id if a member is silent, because beats must not keep its lease. Those that are `waiting` are not,
+    /// however long the statements before theirs have taken.
+    pub(super) fn check(&mut self, waiting: impl IntoIterator<Item = u64>, now: Instant) {
+        for id in waiting {
+            self.members.entry(id).and_modify(|attached| attached.heard_at = now);
+        }
+        if self.members.values().any(|it| now.duration_since(it.heard_at) > it.lease / 2) {
             *self = Self::new();
         }
     }
@@ -51,25 +56,34 @@ impl Beats {
     /// The members that should renew now, so that the next beat covers them too.
     pub(super) fn others(&self, now: Instant) -> impl Iterator<Item = u64> {
         let is_due =
-            move |it: &Attached| it.stored.is_some() && now.duration_since(it.answered_at) > RECENT;
+            move |it: &Attached| it.stored.is_some() && now.duration_since(it.renewed_at) > RECENT;
         self.members.iter().filter(move |(_, it)| is_due(it)).map(|(id, _)| *id)
     }
 
-    /// How old the last beat may be for the next one to count.
+    /// How old the last beat may be for the next one to count. A longer gap is an outage, as in
+    /// `procession_log_renew_with`.
     pub(super) fn gap_max(&self) -> Duration {
-        self.members.values().map(|it| it.lease / 2).fold(GAP_MAX, Duration::min)
+        self.members.values().map(|it| it.lease / 2).min().unwrap_or_default()
     }
 
     /// Call this before a member's own renewal, which may take effect although it fails.
     pub(super) fn attach(&mut self, member: &Leaseholder, now: Instant) {
-        let new = Attached { stored: None, lease: member.lease, answered_at: now };
+        let new = Attached { stored: None, lease: member.lease, renewed_at: now, heard_at: now };
         self.members.entry(member.id).or_insert(new).stored = None;
     }
 
     /// With `is_settled`, later renewals of the same state can be beats.
-    pub(super) fn answered(&mut self, member: &Leaseholder, is_settled: bool, now: Instant) {
+    pub(super) fn answered(
+        &mut self,
+        member: &Leaseholder,
+        is_settled: bool,
+        sent_at: Instant,
+        now: Instant,
+    ) {
         if let Some(attached) = self.members.get_mut(&member.id) {
-            (attached.stored, attached.answered_at) = (is_settled.then(|| member.clone()), now);
+            attached.stored = is_settled.then(|| member.clone());
+            attached.renewed_at = sent_at;
+            attached.heard_at = now;
         }
     }
 
@@ -87,7 +101,7 @@ mod tests {
         (member.id, member.lease) = (id, Duration::from_secs(10));
         beats.attach(&member, now);
         assert!(!beats.covers(&member));
-        beats.answered(&member, true, now);
+        beats.answered(&member, true, now, now);
         member
     }
 
@@ -97,9 +111,17 @@ mod tests {
         let mut member = settled(&mut beats, 1, now);
         assert!(beats.covers(&member));
         assert_eq!(beats.others(now).count(), 0);
-        assert_eq!(beats.others(now + GAP_MAX).collect::<Vec<_>>(), [1]);
+        assert_eq!(beats.others(now + 2 * RECENT).collect::<Vec<_>>(), [1]);
         member.is_leaving = true;
         assert!(!beats.covers(&member));
+    }
+
+    #[test]
+    fn a_member_that_waits_behind_slow_statements_is_not_silent() {
+        let (mut beats, start) = (Beats::new(), Instant::now());
+        let member = settled(&mut beats, 1, start);
+        beats.check([member.id], start + Duration::from_secs(7));
+        assert!(beats.covers(&member));
     }
 
     #[test]
@@ -111,7 +133,7 @@ mod tests {
             if has_left {
                 beats.left(silent.id);
             }
-            beats.check(later);
+            beats.check([], later);
             assert_eq!((beats.id() == id, beats.covers(&living)), (has_left, has_left));
         }
     }

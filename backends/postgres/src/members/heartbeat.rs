@@ -6,21 +6,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
+use futures::future::select_all;
 use procession_core::{Error, ErrorKind, Leaseholder};
 use procession_sql::backend::within_or_cancel;
 use sqlx::postgres::PgRow;
 use tokio::sync::{Notify, mpsc};
 
 use super::beats::Beats;
+use super::pace::{Pace, login_every};
 use super::rows::{COLUMNS, leaseholder};
 use crate::db::{Db, Statement, column, runtime_gone, signed};
 use crate::history::History;
 use crate::per_pool::PerPool;
 
-/// The limits of the time for one statement, including the time to connect.
-const TIMEOUT: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(15)];
-/// How long a beat waits for the members that were asked to join it.
-const GATHER: Duration = Duration::from_millis(20);
+/// How many logins may run at once.
+const LOGINS_MAX: u32 = 3;
 
 const BEAT: &str = "SELECT (member).id, (member).name, (member).process, (member).is_leaving, (member).left_ms,
         (member).logs::TEXT[], (member).counts, (member).held_logs::TEXT[], (member).held_partitions,
@@ -66,8 +66,10 @@ enum Request {
 struct Task {
     /// The application's pool.
     pool: Db,
-    db: Db,
+    /// The heartbeat's own connection.
+    db: Option<Db>,
     beats: Beats,
+    pace: Pace,
     due: HashMap<u64, Arc<Notify>>,
     /// The renewals for which the next beat stands.
     waiting: Vec<(Box<Renew>, Reply<Answer>)>,
@@ -117,14 +119,23 @@ impl Heartbeat {
 
 impl Task {
     fn new(pool: Db) -> Self {
-        let db = pool.dedicated();
-        Self { pool, db, beats: Beats::new(), due: HashMap::new(), waiting: Vec::new() }
+        Self {
+            pool,
+            db: None,
+            beats: Beats::new(),
+            pace: Pace::default(),
+            due: HashMap::new(),
+            waiting: Vec::new(),
+        }
     }
 
     async fn serve(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
-        while let Some(request) = requests.recv().await {
-            self.beats.check(Instant::now());
-            self.take(request).await;
+        let mut queued = Vec::new();
+        while requests.recv_many(&mut queued, usize::MAX).await > 0 {
+            self.beats.check(queued.iter().map(Request::member), Instant::now());
+            for request in queued.drain(..) {
+                self.take(request).await;
+            }
             if !self.waiting.is_empty() {
                 self.gather(&mut requests).await;
                 self.beat().await;
@@ -143,7 +154,7 @@ impl Task {
             missing.remove(&request.member());
         }
         missing.iter().filter_map(|id| self.due.get(id)).for_each(|due| due.notify_waiters());
-        let until = tokio::time::Instant::now() + GATHER;
+        let until = tokio::time::Instant::now() + self.pace.gather();
         while !missing.is_empty()
             && let Ok(Some(request)) = tokio::time::timeout_at(until, requests.recv()).await
         {
@@ -178,11 +189,12 @@ impl Task {
     async fn renew_alone(&mut self, renew: Renew) -> Result<Answer, Error> {
         let Renew { operation, member, wants_more, statement, due, .. } = renew;
         self.due.insert(member.id, due);
-        self.beats.attach(&member, Instant::now());
+        let sent_at = Instant::now();
+        self.beats.attach(&member, sent_at);
         let rows = self.run(operation, statement.bind(self.beats.id()), member.lease).await?;
         let mut answer = Answer::default();
         rows.iter().try_for_each(|row| answer.add(row))?;
-        self.beats.answered(&member, !wants_more, Instant::now());
+        self.beats.answered(&member, !wants_more, sent_at, Instant::now());
         Ok(answer)
     }
 
@@ -195,6 +207,7 @@ impl Task {
             .bind(self.beats.id())
             .bind(signed(self.beats.gap_max().as_millis()))
             .bind(names.into_iter().collect::<Vec<_>>());
+        let sent_at = Instant::now();
         let rows = self.run(waiting[0].0.operation.clone(), statement, lease).await;
         let beaten = rows.and_then(|rows| Beaten::decode(&rows, self.beats.id()));
         if beaten.as_ref().is_ok_and(|it| it.renewed.is_empty()) {
@@ -203,7 +216,7 @@ impl Task {
         for (renew, reply) in waiting {
             let answer = match &beaten {
                 Ok(beaten) if beaten.renewed.contains(&renew.member.id) => {
-                    self.beats.answered(&renew.member, true, Instant::now());
+                    self.beats.answered(&renew.member, true, sent_at, Instant::now());
                     Ok(beaten
                         .answers
                         .get(renew.subscription.as_bytes())
@@ -223,18 +236,38 @@ impl Task {
         statement: Statement,
         lease: Duration,
     ) -> Result<Vec<PgRow>, Error> {
-        // There is time for another connection before the member stops its turns.
-        let timeout = (lease / 3).clamp(TIMEOUT[0], TIMEOUT[1]);
-        if let Some(result) =
-            within_or_cancel(self.db.pool(), timeout, self.db.attempt(&operation, statement)).await
-        {
-            return result.map_err(|failed| failed.error);
-        }
-        // The pool would wait for the same connection again.
-        self.db = self.pool.dedicated();
-        let hint = format!("the database did not answer within {timeout:.1?}");
-        Err(Error::new(ErrorKind::Timeout, operation).with_hint(hint))
+        let db = match self.db.take().filter(|db| db.pool().size() > 0) {
+            Some(db) => db,
+            None => log_in(&self.pool, &operation, lease).await?,
+        };
+        let (timeout, sent_at) = (self.pace.timeout(lease), Instant::now());
+        let result = within_or_cancel(db.pool(), timeout, db.attempt(&operation, statement)).await;
+        self.pace.note(sent_at.elapsed());
+        // After a timeout, its pool would wait for the same connection again.
+        let result = result.ok_or_else(|| unanswered(&operation, timeout))?;
+        self.db = Some(db);
+        result.map_err(|failed| failed.error)
     }
+}
+
+/// Returns the first login that ends. A slow one goes on beside the later ones, which help if its packets are lost, or
+/// if its pool pauses after the refusals of a restart.
+async fn log_in(pool: &Db, operation: &str, lease: Duration) -> Result<Db, Error> {
+    let every = login_every(lease);
+    let logins = (0..LOGINS_MAX).map(|number| {
+        Box::pin(async move {
+            tokio::time::sleep(every * number).await;
+            pool.log_in(operation).await
+        })
+    });
+    let timeout = every * LOGINS_MAX;
+    let first = tokio::time::timeout(timeout, select_all(logins)).await;
+    first.map_err(|_| unanswered(operation, timeout))?.0
+}
+
+fn unanswered(operation: &str, timeout: Duration) -> Error {
+    let hint = format!("the database did not answer within {timeout:.1?}");
+    Error::new(ErrorKind::Timeout, operation.to_owned()).with_hint(hint)
 }
 
 impl Request {

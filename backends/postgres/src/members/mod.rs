@@ -5,11 +5,13 @@
 //! | `coordinator` | The statements of one member |
 //! | `heartbeat` | The thread and the connection on which they run |
 //! | `beats` | Decides which renewals share one statement; a state machine |
+//! | `pace` | How long the heartbeat waits for an answer; a state machine |
 //! | `rows` | Decodes the members |
 
 mod beats;
 mod coordinator;
 mod heartbeat;
+mod pace;
 mod rows;
 
 use std::hash::{BuildHasher, RandomState};

@@ -3,6 +3,7 @@
 mod faults;
 mod frozen;
 mod link;
+mod slow;
 mod suite;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -17,6 +17,7 @@ struct State {
     port: u16,
     lose_reply_to: Option<&'static [u8]>,
     round_trip: Duration,
+    login: Duration,
     traffic: Traffic,
 }
 
@@ -64,6 +65,11 @@ impl Proxy {
         self.state.lock().unwrap().round_trip = time;
     }
 
+    /// Delays each new connection.
+    pub(crate) fn set_login(&self, time: Duration) {
+        self.state.lock().unwrap().login = time;
+    }
+
     /// Prints and returns the traffic since the last call.
     pub(crate) fn take(&self, what: &str) -> Traffic {
         let traffic = std::mem::take(&mut self.state.lock().unwrap().traffic);
@@ -86,6 +92,10 @@ impl State {
 }
 
 async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Result<()> {
+    let login = state.lock().unwrap().login;
+    if !login.is_zero() {
+        tokio::time::sleep(login).await;
+    }
     let port = state.lock().unwrap().port;
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     state.lock().unwrap().traffic.connections += 1;
