@@ -45,6 +45,23 @@ def test_a_restarted_member_shuts_down_while_it_waits_for_its_predecessor(run, h
     check(group)
 
 
+@pytest.mark.parametrize("host,load", [("localhost", "idle"), ("app", "traffic")])
+def test_a_replica_joins_beside_a_healthy_one_with_the_same_name(run, host, load):
+    group = Group(run, "cooperative")
+    group.turn_max_s, group.uses_containers = None, True
+    group.start(host, "rust", None)
+    group.owners(QUICK_KEYS)
+    if load == "traffic":
+        group.send_quick_records()
+    since = time.monotonic()
+    group.start(host, "rust", None)
+    wait_until(lambda: run.kafka.describe_group(group.name).members == 2, "a second member", poll_s=0.5)
+    joined_s = time.monotonic() - since
+    print(f"joined_s={joined_s:.1f}")
+    check(group)
+    assert joined_s < SESSION_S / 2
+
+
 @pytest.mark.parametrize("load", ["traffic", "idle"])
 @pytest.mark.parametrize("name", ["a", "new"])
 @pytest.mark.parametrize("kind", ["cooperative", "eager"])
