@@ -70,13 +70,16 @@ impl Site {
     }
 
     fn plain(&self, name: &'static str) -> ConsumerBuilder {
+        self.with_defaults(name).drain_within(secs(480))
+    }
+
+    fn with_defaults(&self, name: &'static str) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
         self.log
             .subscribe("test")
             .member_name(name)
             .runtime(self.world.clone())
             .workers(1)
-            .drain_within(secs(480))
             .on_warning(move |warning| warnings.lock().unwrap().push(warning.clone()))
     }
 
@@ -220,6 +223,38 @@ fn a_turn_is_cancelled_at_the_end_of_the_drain() {
 fn without_a_timeout_a_cancelled_turn_keeps_its_key_for_its_five_minutes() {
     let site = Site::new(&[("slow", "100"), ("slow", "0")]);
     site.deploy(site.old().drain_within(secs(30)), async |_, _| {});
+    assert_eq!(site.turns(), ["old 0 0-40", "new 2 12-12", "new 0 300-400", "new 1 400-400"]);
+}
+
+#[test]
+fn by_default_a_shutdown_waits_for_a_turn_whose_key_it_cannot_keep() {
+    let members: [fn(&Site) -> ConsumerBuilder; 3] = [
+        |site| site.with_defaults("old"),
+        |site| site.with_defaults("old").controls(site.controls.clone()).order(Order::PerPartition),
+        |site| {
+            let unanswered = |_: &_, _| Appending::waiting(Arc::new(Unanswered), 0, 1);
+            site.with_defaults("old")
+                .controls(Hooked::new(site.controls.clone()).on_append(unanswered))
+        },
+    ];
+    for old in members {
+        let site = Site::new(&SLOW);
+        site.deploy(old(&site), async |_, _| {});
+        assert_eq!(site.turns(), ["old 0 0-180", "new 1 180-180", "new 2 180-180"]);
+    }
+}
+
+#[test]
+fn by_default_a_shutdown_ends_with_the_five_minutes_of_a_hung_turn() {
+    let site = Site::new(&[("slow", "1000")]);
+    site.deploy(site.with_defaults("old"), async |_, _| {});
+    assert_eq!(site.turns()[..3], ["old 0 0-300", "new 0 300-600", "new 1 300-300"]);
+}
+
+#[test]
+fn by_default_a_shutdown_cancels_a_turn_whose_key_it_keeps() {
+    let site = Site::new(&[("slow", "100"), ("slow", "0")]);
+    site.deploy(site.with_defaults("old").controls(site.controls.clone()), async |_, _| {});
     assert_eq!(site.turns(), ["old 0 0-40", "new 2 12-12", "new 0 300-400", "new 1 400-400"]);
 }
 

@@ -112,6 +112,15 @@ impl ExtensionHandle<'_> {
         self.0.engine().map_or(Duration::ZERO, |it| it.options().drain_within)
     }
 
+    /// When a shutdown first cancels turns. Without a handover, it waits as long as a handoff does.
+    #[must_use]
+    pub fn shutdown_cancels_after(&self) -> Duration {
+        self.0.engine().map_or(Duration::ZERO, |engine| {
+            let options = engine.options();
+            options.hand_over_after.map_or(options.handoff_within, |_| options.drain_within)
+        })
+    }
+
     /// Whether [`ConsumerBuilder::circuit_breaker`] is set.
     #[must_use]
     pub fn has_circuit_breaker(&self) -> bool {

@@ -67,13 +67,13 @@ pub(super) async fn commit_until_stopped(engine: &Arc<Engine>) -> (Instant, Inst
     (leave_by, deadline)
 }
 
-/// Waits for a reason to stop, then for the running turns. Returns when `drain_within` ends.
+/// Waits for a reason to stop, then for the running turns. Returns when `drain_within` ends, or the drain if that is later.
 async fn drain_on_stop(engine: &Arc<Engine>) -> Instant {
     let reason = until_stopping(engine).await;
-    let within = engine.options().drain_within;
-    let deadline = later(engine.runtime.now(), within);
+    let deadline = later(engine.runtime.now(), engine.options().drain_within);
     let has_open_turns = || engine.locked(|state| state.undrained_turns()) > 0;
-    engine.drain(&engine.partitions(), within).await;
+    drain(engine, deadline).await;
+    let deadline = deadline.max(engine.runtime.now());
     if has_open_turns() && reason != StopReason::End {
         engine.cancel_turns();
     }
@@ -88,6 +88,21 @@ async fn drain_on_stop(engine: &Arc<Engine>) -> Instant {
     select(pin!(flush_control_records(engine)), pin!(timeout)).await;
     engine.update(|state, effects| state.set_drained(effects));
     deadline
+}
+
+/// Waits until `deadline`, and beyond it as long as a handoff would for the turns that are not handed over. Nothing would
+/// hold their keys after a cancellation, while their calls can still take effect.
+async fn drain(engine: &Arc<Engine>, deadline: Instant) {
+    let partitions = engine.partitions();
+    let drained = engine.drain(&partitions, engine.options().handoff_within);
+    let is_over = async {
+        sleep_until(&mut *engine.runtime.timer(), deadline).await;
+        until(engine, || (!engine.locked(|state| state.awaits_handlers())).then_some(())).await;
+    };
+    if matches!(select(drained, pin!(is_over)).await, Either::Right(_)) {
+        // Only writes of dead letters are left, which are safe to cancel.
+        engine.drain(&partitions, Duration::ZERO).await;
+    }
 }
 
 /// Retries transient failures, so that a short outage of the store repeats no records.

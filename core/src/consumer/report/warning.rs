@@ -192,8 +192,8 @@ pub enum Warning {
         /// The cause, and the setting that decides the time.
         why: String,
     },
-    /// Turns were cancelled because they outlasted a shutdown or a handoff, or because their handover could not be
-    /// renewed. Their records run again, and no attempt is spent.
+    /// Turns were cancelled because they outlasted `drain_within`, or because their handover could not be renewed. Their
+    /// records run again, and no attempt is spent. By default, their keys first wait for the rest of the five minutes.
     ///
     /// Remedy: Raise `drain_within` above your longest turn. If a handover was not renewed, restore the stored controls.
     #[non_exhaustive]

@@ -40,7 +40,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `turn_timeout` | A turn is overdue after 25 s, and has failed after 5 minutes | The time after which a turn is cancelled, and has failed, or `"unlimited"`. What it has sent can then take effect out of order | Handlers that need over five minutes |
 /// | `delay_by` | None | How long each record waits after it was appended | Records that must not be handled at once |
 /// | `commit_every` | 100 ms; 250 ms on Kafka | The interval between commits | Many repeats after a crash (lower it), or a busy store (raise it) |
-/// | `drain_within` | 30 s for a shutdown, 5 minutes for a handoff | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
+/// | `drain_within` | 5 minutes. In a shutdown, 30 s for a turn that was handed over | How long a shutdown or handoff waits for running turns | Long turns that a deploy cancels |
 /// | `hand_over_after` | 2 s, where it is allowed | When a partition moves although its turns still run. `"unlimited"` turns it off | A sink that compares epochs per partition |
 /// | `budget_records` | 100,000 | The most records in memory | `IsolationFull` and `HeldBack`. Raise `budget_bytes` too |
 /// | `budget_bytes` | 64 MiB | The most bytes of records in memory | Large records (raise it), or too much memory use (lower it) |

@@ -80,8 +80,8 @@ pub(crate) struct Args {
     /// that takes over 25 s holds only its key, and fails after 5 minutes.
     #[arg(long, value_name = "TIME", requires = "handler", value_parser = duration)]
     pub(super) timeout: Option<Duration>,
-    /// How long a shutdown or a handoff of partitions waits for running commands and requests [default: 30s for a
-    /// shutdown, 5m for a handoff]
+    /// How long a shutdown or a handoff of partitions waits for running commands and requests [default: 5m; in a
+    /// shutdown, 30s for those that were handed over]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(super) drain_within: Option<Duration>,
     /// How often a failing record is tried [default: for 10 minutes]

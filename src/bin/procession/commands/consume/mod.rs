@@ -128,7 +128,7 @@ async fn consume(
     let (handle, running, called) = (consumer.handle(), commands.clone(), endpoint.clone());
     let shut_down = move || {
         if let Some(all) = &running {
-            all.begin_shutdown(handle.extension().drain_within());
+            all.begin_shutdown(handle.extension().shutdown_cancels_after());
         }
         if let Some(endpoint) = &called {
             endpoint.begin_shutdown();
