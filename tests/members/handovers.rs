@@ -254,7 +254,13 @@ fn by_default_a_shutdown_ends_with_the_five_minutes_of_a_hung_turn() {
 #[test]
 fn by_default_a_shutdown_cancels_a_turn_whose_key_it_keeps() {
     let site = Site::new(&[("slow", "100"), ("slow", "0")]);
-    site.deploy(site.with_defaults("old").controls(site.controls.clone()), async |_, _| {});
+    site.deploy(site.with_defaults("old").controls(site.controls.clone()), async |_, new| {
+        site.world.sleep(secs(40)).await;
+        let explained = new.explain_group("slow").await.unwrap().remove(0);
+        assert_eq!((explained.state, explained.runs_on), (GroupCondition::Cancelled, None));
+        assert_eq!(explained.due_in.map(|left| left.as_secs_f64().round()), Some(240.0));
+        assert_eq!(new.status().await.handed_over[0].state, GroupCondition::Cancelled);
+    });
     assert_eq!(site.turns(), ["old 0 0-40", "new 2 12-12", "new 0 300-400", "new 1 400-400"]);
 }
 

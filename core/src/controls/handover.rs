@@ -9,7 +9,8 @@
 //! ```
 //!
 //! `FORMAT` is 1, and a later format keeps the first three fields. `MEMBER` and `KEY` are escaped like the names of
-//! controls. Keys are stored whole, because two keys with one hash would share a result.
+//! controls. Keys are stored whole, because two keys with one hash would share a result. A lease above [`LEASE`] says
+//! that the member has cancelled the running turns.
 //!
 //! The owner of the partition stores a [`Note`] beside an entry that is not renewed. Releases before 0.2 ignore it.
 //!
@@ -33,6 +34,8 @@ const FORMAT: &str = "1";
 
 /// How long an entry holds its keys without a renewal.
 pub(crate) const LEASE: Duration = Duration::from_secs(45);
+/// The shortest lease of an entry whose turns were cancelled.
+pub(crate) const CANCELLED_LEASE_MIN: Duration = Duration::from_secs(46);
 
 /// Whether an entry of the stored controls is a handover, and not a control.
 pub(crate) fn is_handover(name: &str) -> bool {
@@ -197,6 +200,11 @@ impl Entry {
             Some(Self { renewal, lease, ordering, member, turns })
         };
         decode().filter(|_| is_known).unwrap_or(unknown)
+    }
+
+    /// Whether its member has cancelled the running turns. It holds their keys, because their calls may go on.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.lease >= CANCELLED_LEASE_MIN
     }
 
     /// Whether a turn may still run.

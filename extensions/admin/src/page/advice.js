@@ -14,6 +14,7 @@ const STATES = {
   running: ["Running", "accent", "Its handler is running."],
   overdue: ["Overdue", "bad", "Its handler has run for over 25 s. It runs on for up to five minutes, and is then retried. If its call can no longer take effect, run procession admin retry KEY --force."],
   handed_over: ["Handed over", "accent", "Its partition has moved, and its turn still runs on the earlier owner. Its newer records run when that turn has ended. If the handler hangs, run procession admin retry KEY --force."],
+  cancelled: ["Cancelled", "warn", "An earlier owner has cancelled its turn, as at the end of a shutdown. That call may still take effect, so the record runs again five minutes after the turn began."],
   waiting_for_call: ["Waiting for a call", "", "Its turn waits for a bulk call, and continues by itself."],
   sharing_call: ["Sharing a call", "accent", "Its turn shares a call with other keys. If the call hangs, the consumer finds the cause."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],

@@ -376,7 +376,9 @@ async fn owners(handle: &Handle, key: GroupKey) -> Option<Vec<Owner>> {
     let groups = timeout(OWNER_WITHIN, handle.explain_group(key)).await.ok()?.ok()?.into_iter();
     Some(Vec::from_iter(groups.map(|it| Owner {
         is_here: match it.state {
-            GroupCondition::HandedOver => handle.partitions().contains(&it.partition),
+            GroupCondition::HandedOver | GroupCondition::Cancelled => {
+                handle.partitions().contains(&it.partition)
+            }
             state => state != GroupCondition::NotOwned,
         },
         name: it.owner,

@@ -59,7 +59,8 @@ pub struct GroupStatus {
     pub waits_for: Option<Box<Self>>,
     /// For a group [at a barrier](GroupCondition::AtBarrier), what it waits for.
     pub barrier: Option<BarrierWait>,
-    /// For a [delayed](GroupCondition::Delayed) or [postponed](GroupCondition::Postponed) group, the time until its head is due.
+    /// For a [delayed](GroupCondition::Delayed), [postponed](GroupCondition::Postponed) or
+    /// [cancelled](GroupCondition::Cancelled) group, the time until its head is due.
     #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
     pub due_in: Option<Duration>,
 }
@@ -196,6 +197,11 @@ pub enum GroupCondition {
     /// Remedy: None. If the handler hangs, run `procession admin retry KEY --force` on that member, or on one that has
     /// it as an admin peer.
     HandedOver,
+    /// An earlier owner has handed its turn over, and then cancelled it, as at the end of a shutdown. Its call may still
+    /// take effect, so the record runs again only after the turn's five minutes.
+    ///
+    /// Remedy: None. `due_in` has the time that is left. To let such turns finish, raise `drain_within`.
+    Cancelled,
 }
 
 impl GroupStatus {
@@ -277,6 +283,7 @@ impl fmt::Display for GroupCondition {
             Self::WaitingForCall => "waiting for a bulk call",
             Self::SharingCall => "sharing a call with other keys",
             Self::HandedOver => "still running after a handoff",
+            Self::Cancelled => "waiting after an earlier owner cancelled its turn",
             Self::BackingOff => "backing off",
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",

@@ -74,6 +74,8 @@ pub(in crate::consumer::state) struct Elsewhere<'a> {
     pub(in crate::consumer::state) member: &'a str,
     pub(in crate::consumer::state) head: Offset,
     pub(in crate::consumer::state) age: Duration,
+    /// If that member has cancelled the turn, how long its key still waits.
+    pub(in crate::consumer::state) held_for: Option<Duration>,
 }
 
 /// What a load or a commit has changed.
@@ -336,7 +338,9 @@ impl Incoming {
             seen.entry.turns.iter().filter_map(move |(group, state)| {
                 let TurnState::Running { head, age } = *state else { return None };
                 let age = age.saturating_add(now.saturating_duration_since(seen.since));
-                Some(Elsewhere { group, member: &seen.entry.member, head, age })
+                let left = seen.expires_at().saturating_duration_since(now);
+                let held_for = seen.entry.is_cancelled().then_some(left);
+                Some(Elsewhere { group, member: &seen.entry.member, head, age, held_for })
             })
         })
     }

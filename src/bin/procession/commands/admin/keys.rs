@@ -193,6 +193,9 @@ fn retry_key(server: &Server, key: &GroupKey, force: bool, out: Output) -> Resul
 
 /// The state of a group and the time in it.
 pub(super) fn state(group: &Value) -> String {
+    if group["state"] == "cancelled" {
+        return format!("cancelled on an earlier owner, runs again in {}", age(&group["due_in"]));
+    }
     let state = match group["runs_on"].is_null() {
         true => words(&group["state"]),
         false => format!("{}, running on {}", words(&group["state"]), text(&group["runs_on"])),
