@@ -60,6 +60,8 @@ fn a_failed_key_is_parked_and_redriven_in_order() {
     let first = folder.run(&format!("{TO_END} --park parked --exec grep -v 1 || exit 65"));
     assert!(first.err.contains("records parked: 2"), "{first:?}");
     assert_eq!(first.set_aside(), "2\n");
+    folder.ok("parked redrive --log parked a");
+    assert_eq!(folder.run(&format!("{TO_END} --park parked --exec exit 65")).set_aside(), "");
     assert_eq!(folder.run("parked redrive --log parked a --json").json()[0]["records"], 2);
     assert_eq!(folder.run(&format!("{TO_END} --park parked --json")).column("payload"), ["1", "3"]);
 }

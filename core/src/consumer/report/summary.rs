@@ -39,6 +39,8 @@ pub struct Summary {
     pub records_parked: u64,
     /// Records that were redriven successfully from a dead-letter or park log.
     pub records_redriven: u64,
+    /// Redriven records that failed again, and stay in their log.
+    pub redrives_failed: u64,
     /// [Outputs](crate::Turn::emit) that were stored.
     pub outputs_sent: u64,
     /// Transactions that several turns shared under `Inbox::group_commit`, and that were committed.

@@ -86,6 +86,7 @@ impl State {
     pub(super) fn end_redrive_turn(&mut self, ended: Ended, now: Instant, effects: &mut Effects) {
         let Some(end) = self.dead_letters.end_turn(&ended, now) else { return };
         self.summary.records_redriven += u64::from(end.done);
+        self.summary.redrives_failed += u64::from(end.stays.is_some());
         self.end_reservations(&end.regrouped, effects);
         if let Some((claim, offset, group)) = end.dropped {
             self.retries.forget((claim, offset));

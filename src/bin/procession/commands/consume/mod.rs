@@ -227,10 +227,10 @@ fn report(
             "records parked: {parked}; `procession parked list --log {park}` shows those that remain"
         ));
     }
-    let set_aside = summary.records_parked + summary.records_dead;
+    let set_aside = summary.records_parked + summary.records_dead + summary.redrives_failed;
     match (summary.turns_open.max(interrupted), summary.groups_blocked) {
         (0, 0) if args.until_end && set_aside > 0 => Err(CliError::set_aside(format!(
-            "records that went to a park or dead-letter log instead of being handled: {set_aside}"
+            "records that were not handled, and are in a park or dead-letter log: {set_aside}"
         ))),
         (0, 0) => Ok(()),
         (0, blocked) => {
