@@ -1,7 +1,9 @@
 //! Notes in a log's own store that a subscription keeps its progress in another one.
 //!
-//! A note holds the progress that the own store had for the partition. A consumer that uses the own store again changes
-//! that, which makes the note void. Its key has another log id, so retention and status do not see it.
+//! A note holds the progress that the own store had for the partition. Any change of that progress makes the note
+//! void. Its key has another log id, so retention and status do not see it.
+//!
+//! A durable store leaves a second note, because only its progress would be lost by a return to the own store.
 
 use futures::future::try_join_all;
 
@@ -17,8 +19,17 @@ pub(crate) async fn note_elsewhere(
     own: &dyn OffsetStore,
     key: &Key,
     unused: Option<Progress>,
+    is_durable: bool,
 ) -> Result<(), Error> {
-    let (key, progress) = (&note_of(key), &content(unused));
+    let progress = content(unused);
+    write(own, &note_of(key), &progress).await?;
+    if is_durable {
+        write(own, &durable_note_of(key), &progress).await?;
+    }
+    Ok(())
+}
+
+async fn write(own: &dyn OffsetStore, key: &Key, progress: &Progress) -> Result<(), Error> {
     if own.read(key).await?.as_ref() != Some(progress)
         && let Some((epoch, stored)) = own.claim(key, Epoch::FIRST, Some(progress.next)).await?
         && stored != *progress
@@ -32,12 +43,23 @@ pub(crate) async fn note_elsewhere(
 
 /// Whether the last consumer of these partitions used another store than `own`.
 pub(super) async fn is_elsewhere(own: &dyn OffsetStore, keys: &[Key]) -> Result<bool, Error> {
-    let is_valid = |key| async move {
-        let Some(note) = own.read(&note_of(key)).await? else { return Ok(None) };
-        Ok::<_, Error>(Some(note == content(own.read(key).await?)))
-    };
-    let notes = try_join_all(keys.iter().map(is_valid)).await?;
+    let notes = try_join_all(keys.iter().map(|key| is_valid(own, note_of(key), key))).await?;
     Ok(notes.contains(&Some(true)) && !notes.contains(&Some(false)))
+}
+
+/// Whether a durable store has had the progress of this partition since it last changed in `own`.
+pub(crate) async fn has_moved(own: &dyn OffsetStore, key: &Key) -> Result<bool, Error> {
+    Ok(is_valid(own, durable_note_of(key), key).await? == Some(true))
+}
+
+/// `None` if there is no such note.
+async fn is_valid(own: &dyn OffsetStore, note: Key, key: &Key) -> Result<Option<bool>, Error> {
+    let Some(noted) = own.read(&note).await? else { return Ok(None) };
+    Ok(Some(noted == content(own.read(key).await?)))
+}
+
+fn durable_note_of(key: &Key) -> Key {
+    Key { subscription: format!("{} (moved)", key.subscription).into(), ..note_of(key) }
 }
 
 fn note_of(key: &Key) -> Key {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use self::access::Access;
 use self::barriers::Planned;
-pub(crate) use self::elsewhere::note_elsewhere;
+pub(crate) use self::elsewhere::{has_moved, note_elsewhere};
 pub use self::seek::{PartitionSeek, SeekRequest};
 pub(crate) use self::seek::{UnfinishedRecords, moved as progress_after_seek, replayed_from};
 pub use self::skip::{SkipRequest, SkippedRecord};

@@ -58,6 +58,35 @@ fn the_log_refuses_a_seek_or_skip_until_the_subscription_uses_its_store_again() 
 }
 
 #[test]
+fn removing_a_custom_store_does_not_repeat_what_it_has_finished() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (log, store) = (file(folders[0].path()), file(folders[1].path()).store());
+    let send = |count| block_on(fill(log.clone(), round_robin(3, count)));
+    send(10);
+    assert_eq!(run(log.subscribe("s")).unwrap(), 10);
+    assert_eq!(run(ConsumerBuilder::new("s", log.clone(), MemoryStore::new())).unwrap(), 10);
+    assert_eq!(run(log.subscribe("s")).unwrap(), 0, "a store in memory replaces nothing");
+
+    block_on(log.offsets("s").copy_to(store.clone())).unwrap();
+    send(5);
+    assert_eq!(run(log.subscribe("s").store(store.clone())).unwrap(), 5);
+    send(2);
+    assert_eq!(run(log.subscribe("s")).unwrap_err().kind(), ErrorKind::Mismatch);
+
+    block_on(log.remove_subscription("s")).unwrap();
+    block_on(SubscriptionOffsets::new("s", log.clone(), store.clone()).copy_to(log.store()))
+        .unwrap();
+    assert_eq!(run(log.subscribe("s")).unwrap(), 2);
+
+    // This subscription has never used the store of the log.
+    assert_eq!(run(log.subscribe("t").store(store)).unwrap(), 17);
+    assert_eq!(run(log.subscribe("t")).unwrap_err().kind(), ErrorKind::Mismatch);
+    let own = SubscriptionOffsets::new("t", log.clone(), log.store());
+    block_on(own.seek(SeekTo::Earliest).execute()).unwrap();
+    assert_eq!(run(log.subscribe("t")).unwrap(), 17);
+}
+
+#[test]
 fn a_custom_store_with_the_same_progress_is_told_from_one_that_wraps_the_store_of_the_log() {
     let log = log_of(1, round_robin(3, 10));
     let seek = log.offsets("s").seek(SeekTo::Earliest);

@@ -27,6 +27,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
 use crate::dead_letter::LoadedIndex;
 use crate::log::Position;
+use crate::offsets::has_moved;
 use crate::resize::Growth;
 use crate::store::Key;
 use crate::types::{Claim, Epoch, Marks, Offset, PartitionId, Progress};
@@ -78,6 +79,7 @@ pub(super) async fn claim(
     let mut is_outdated = false;
     config.renames.note_source(log);
     refresh_for_claim(&engine).await;
+    check_removed_store(&engine, partition, &key, wanted).await?;
     loop {
         if !wanted() {
             // Raising the epoch now would fence the new owner.
@@ -209,6 +211,28 @@ pub(super) async fn claim(
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
         floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;
     }
+}
+
+/// Fails if the consumer uses the log's own store, whose progress is out of date because a custom store has had it since.
+async fn check_removed_store(
+    engine: &Engine,
+    partition: PartitionId,
+    key: &Key,
+    wanted: impl Fn() -> bool + Sync,
+) -> Result<(), Error> {
+    // The progress of further logs is in the first one's store, so their notes are valid.
+    let is_own = engine.options().has_own_store && partition.log.get() == 0;
+    let Some(own) = engine.log(partition).own_store().filter(|_| is_own) else { return Ok(()) };
+    let waits = |error| Warning::ClaimWaits { partition, error };
+    if !retry(engine, wanted, waits, || has_moved(&*own, key).boxed()).await? {
+        return Ok(());
+    }
+    Err(engine.config.error(ErrorKind::Mismatch).in_partition(partition).with_hint(
+        "it last ran with a custom store, so finished records would run again; set that `store`, or stop all members, \
+         delete any older progress in the log with `procession remove-subscription`, and choose once: to continue, \
+         call `SubscriptionOffsets::new(name, log, store).copy_to(log.store())`; to start again or elsewhere, execute \
+         `SubscriptionOffsets::new(name, log, log.store()).seek(position)`",
+    ))
 }
 
 /// The store has no progress for the partition. Fails if the log's own store has some. That is not adopted, because it

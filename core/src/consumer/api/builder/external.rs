@@ -77,7 +77,7 @@ impl ExternalStore {
             {
                 return Ok(false);
             }
-            note_elsewhere(own, key, unused).await.map(|()| true)
+            note_elsewhere(own, key, unused, self.store.is_durable()).await.map(|()| true)
         };
         noted.await.unwrap_or_else(|error: Error| {
             tracing::warn!(

@@ -103,6 +103,7 @@ impl ConsumerBuilder {
             ));
         }
         let (given, external) = (Arc::clone(&self.store), self.logs_without_progress());
+        self.options.has_own_store = self.has_own_store;
         if self.has_own_store && !self.own_stores.is_empty() {
             let own = std::mem::take(&mut self.own_stores);
             self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
