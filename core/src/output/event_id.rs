@@ -6,8 +6,11 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::types::{EVENT_ID_HEADER, Headers, LogUuid, Partition, Record, Stored};
 
-/// Repeats the event id if the application has not chosen it. An id that is set later no longer matches it.
+/// Marks an event id that the application has not chosen. It holds the id's end, which an id that is set later does not
+/// match, and a checksum of the contents for which the id was generated.
 const GENERATED_HEADER: &str = "procession-generated-id";
+/// The length of each of those two parts.
+const PART_BYTES: usize = 16;
 
 /// For the outbox and the spool.
 #[doc(hidden)]
@@ -37,7 +40,34 @@ impl Record {
             let (key, payload) = self.take_key_and_payload();
             self = Self::from_parts(key, payload, others, self.timestamp());
         }
-        self.with_header(EVENT_ID_HEADER, id).with_header(GENERATED_HEADER, id)
+        let mut mark = [b'0'; 2 * PART_BYTES];
+        mark[..PART_BYTES].copy_from_slice(&end_of(id));
+        mark[PART_BYTES..].copy_from_slice(&checksum(&self));
+        self.with_header(EVENT_ID_HEADER, id).with_header(GENERATED_HEADER, mark)
+    }
+}
+
+impl Record {
+    /// Replaces an event id that was generated for other contents. An exact copy is the same event, and keeps its id.
+    #[inline]
+    pub(crate) fn with_derived_event_id(self) -> Self {
+        match self.headers().get(GENERATED_HEADER) {
+            Some(mark) if !mark.ends_with(&checksum(&self)) => {
+                self.with_own_event_id_if_generated()
+            }
+            _ => self,
+        }
+    }
+
+    #[cold]
+    fn with_own_event_id_if_generated(self) -> Self {
+        match of(self.headers()).filter(|_| is_generated(self.headers())) {
+            Some(copied) => {
+                let id = derive_from_copy("", copied, &self);
+                self.with_generated_event_id(id.as_bytes())
+            }
+            None => self,
+        }
     }
 }
 
@@ -84,10 +114,6 @@ fn derive_from_copy(sender: &str, copied: &[u8], record: &Record) -> String {
     hash.add(copied);
     hash.add_optional(record.key().map(AsRef::as_ref));
     hash.add_optional(record.payload().map(AsRef::as_ref));
-    // The other headers can differ between two deliveries of one event.
-    let is_content = |name: &str| {
-        !name.starts_with("procession-") && !["traceparent", "tracestate"].contains(&name)
-    };
     // Sorted, because a handler may have copied them through a hash map.
     let mut headers = Vec::from_iter(record.headers().iter().filter(|(name, _)| is_content(name)));
     headers.sort_unstable();
@@ -98,12 +124,40 @@ fn derive_from_copy(sender: &str, copied: &[u8], record: &Record) -> String {
     hash.finish()
 }
 
+/// The other headers can differ between two deliveries of one event.
+fn is_content(header: &str) -> bool {
+    !header.starts_with("procession-") && !["traceparent", "tracestate"].contains(&header)
+}
+
+/// The key, payload and headers as hexadecimal digits. The order of the headers does not count.
+fn checksum(record: &Record) -> [u8; PART_BYTES] {
+    let hash = |first: Option<&[u8]>, second: Option<&[u8]>| {
+        let mut hash = IdHash::default();
+        hash.add_optional(first);
+        hash.add_optional(second);
+        hash.0.finish()
+    };
+    let body = hash(record.key().map(AsRef::as_ref), record.payload().map(AsRef::as_ref));
+    let headers = record.headers().iter().filter(|(name, _)| is_content(name));
+    let sum = headers
+        .fold(body, |sum, (name, value)| sum.wrapping_add(hash(Some(name.as_bytes()), value)));
+    std::array::from_fn(|index| b"0123456789abcdef"[(sum >> (4 * index)) as usize & 15])
+}
+
+/// The last bytes of an id, padded with zeros if it is short.
+fn end_of(id: &[u8]) -> [u8; PART_BYTES] {
+    let (mut end, length) = ([b'0'; PART_BYTES], id.len().min(PART_BYTES));
+    end[PART_BYTES - length..].copy_from_slice(&id[id.len() - length..]);
+    end
+}
+
 fn of(headers: &Headers) -> Option<&[u8]> {
     headers.get(EVENT_ID_HEADER).filter(|id| !id.is_empty())
 }
 
 fn is_generated(headers: &Headers) -> bool {
-    headers.get(GENERATED_HEADER).is_some_and(|id| of(headers) == Some(id))
+    let mark = headers.get(GENERATED_HEADER);
+    mark.is_some_and(|mark| of(headers).is_some_and(|id| mark.starts_with(&end_of(id))))
 }
 
 #[derive(Default)]

@@ -416,7 +416,8 @@ impl Producer {
 
     /// Sets a missing timestamp, and tells the log how to route the record again if a resize comes first.
     fn prepare(&self, record: Record, now: impl FnOnce() -> Timestamp) -> Record {
-        or_timestamp(record, now).with_serial(self.shared.absent_key == AbsentKey::Serial)
+        let record = or_timestamp(record.with_derived_event_id(), now);
+        record.with_serial(self.shared.absent_key == AbsentKey::Serial)
     }
 
     fn route(&self, info: &LogInfo, record: &Record) -> Partition {

@@ -11,9 +11,10 @@ use crate::{Error, ErrorKind};
 ///
 /// The SQL outbox, the spool and half messages set it unless the record has one, and the SQL inbox deduplicates by it.
 ///
-/// They repeat an id that they generate in the header `procession-generated-id`. A record that has copied both from a
+/// They mark an id that they generate with the header `procession-generated-id`. A record that has copied both from a
 /// consumed one gets a new id, derived from the old one and from its key, payload and other headers. So the records
-/// that a handler derives from one event are different events, and have the same ids when it runs again.
+/// that a handler derives from one event are different events, and have the same ids when it runs again. A
+/// [`Producer`](crate::Producer) does this too, unless the record is an exact copy, and so the same event.
 pub const EVENT_ID_HEADER: &str = "procession-event-id";
 
 /// The header that marks a record in a dead-letter or park log. Its value is a kind followed by

@@ -44,7 +44,7 @@ fn read(log: &KafkaLog) -> BTreeMap<u64, Vec<u64>> {
                     let n = str::from_utf8(stored.payload()).unwrap().parse().unwrap();
                     let id = stored.headers().get(EVENT_ID_HEADER).unwrap();
                     let sent = record(n).with_header(EVENT_ID_HEADER, id);
-                    assert_eq!(stored.record, sent.with_header("procession-generated-id", id));
+                    assert_eq!(stored.record, sent.with_generated_event_id(id));
                     if seen.insert(id.to_vec()) {
                         keys.entry(n % KEYS).or_default().push(n);
                     }

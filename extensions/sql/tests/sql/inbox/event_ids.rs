@@ -46,6 +46,30 @@ crate::on_each_database! {
             }
         }
 
+        async fn a_producer_tells_records_that_copy_a_generated_id_from_a_copy_of_the_event() {
+            let db = test_db().await;
+            let inbox = setup(&db.pool).await;
+            let (transfers, entries) = (MemoryLog::new(1), MemoryLog::new(1));
+            let (outbox, mut tx) = (Outbox::new("transfers"), db.pool.begin().await.unwrap());
+            outbox.enqueue(&mut tx, plain("100")).await.unwrap();
+            tx.commit().await.unwrap();
+            outbox.relay(db.pool.clone(), transfers.clone()).drain().await.unwrap();
+
+            let transfer = crate::outbox::logs::read_all(&transfers).await.remove(0);
+            let entry = |payload: &'static str| {
+                Record::from_parts(Some("a".into()), Some(payload.into()), transfer.headers().clone(), None)
+            };
+            // The second time stands for a handler that runs again.
+            for _ in 0..2 {
+                for record in [entry("debit"), entry("fee"), transfer.clone()] {
+                    entries.producer().send(record).await.unwrap();
+                }
+            }
+            drain(&inbox, once(&transfers)).await;
+            drain(&inbox, once(&entries)).await;
+            assert_eq!(effects(&db.pool).await, ["100", "debit", "fee"]);
+        }
+
         async fn a_chosen_id_on_a_second_key_is_parked_until_it_is_released_as_the_error_says() {
             let db = test_db().await;
             let record = |(key, payload)| Record::new(key, payload).with_header(EVENT_ID_HEADER, "1");
