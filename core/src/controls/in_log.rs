@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::ControlStore;
 use super::encoding::escape;
-use crate::dead_letter::{append_one, for_each};
+use crate::dead_letter::{append_one, as_claim_in, for_each};
 use crate::log::{Log, Position, Version};
 use crate::sync::{Mutex, lock};
 use crate::types::{Fingerprint, Offset, Partition, Record, Stored};
@@ -109,7 +109,7 @@ impl ControlStore for ControlLog {
     async fn put(&self, name: &str, value: Option<&str>) -> Result<(), Error> {
         let payload = value.map(|it| Bytes::copy_from_slice(it.as_bytes()));
         let record = Record::new(format!("{}{name}", self.prefix), "").with_payload(payload);
-        append_one(&*self.log, PARTITION, record).await.map(drop)
+        append_one(&*self.log, PARTITION, as_claim_in(&*self.log, record)).await.map(drop)
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

@@ -65,6 +65,7 @@ pub(crate) use load::{
 pub(crate) use passed::passed_mark;
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use renames::Renames;
+pub(crate) use replaced::as_claim_in;
 pub(crate) use replaced::{Replaced, ReplacedLetters, is_replaceable, with_logs};
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};

@@ -25,13 +25,16 @@ pub(crate) fn with_logs(claimed: Record, source: &dyn Log, letters: &dyn Log) ->
     if !is_replaceable(source) {
         return claimed;
     }
-    claimed
-        .with_header(SOURCE_HEADER, source.info().name.as_str())
-        .with_header(WRITTEN_TO_HEADER, letters.info().uuid.to_string())
+    as_claim_in(letters, claimed.with_header(SOURCE_HEADER, source.info().name.as_str()))
 }
 
-/// Whether a consumer wrote this record to `log` to claim it as its dead-letter or park log. A claim that was copied from
-/// another log names that one.
+/// Marks a record that a consumer writes to one of its own logs, so that no pattern takes that log for a source.
+pub(crate) fn as_claim_in(log: &dyn Log, record: Record) -> Record {
+    record.with_header(WRITTEN_TO_HEADER, log.info().uuid.to_string())
+}
+
+/// Whether a consumer wrote this record to `log` as its dead-letter, park, controls or overflow log. A record that was
+/// copied from another log names that one.
 pub fn is_claim_in(log: &dyn Log, stored: &Stored) -> bool {
     let written_to = text_of(stored, WRITTEN_TO_HEADER).and_then(log_of);
     written_to.is_some_and(|uuid| uuid == log.info().uuid || Some(uuid) == log.former_uuid())

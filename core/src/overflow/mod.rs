@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use siphasher::{sip, sip128};
 
-use crate::dead_letter::read_offsets;
+use crate::dead_letter::{as_claim_in, read_offsets};
 use crate::log::{Batch, Log, Outcome, Position};
 use crate::store::Key;
 use crate::sync::{Mutex, lock};
@@ -148,7 +148,8 @@ impl Overflow {
         if count == 0 {
             return Ok(Vec::new());
         }
-        let record = |payload| (partition, Record::new(name.to_owned(), payload));
+        let record =
+            |payload| (partition, as_claim_in(&*self.log, Record::new(name.to_owned(), payload)));
         let mut batch = Batch::many(payloads.into_iter().map(record));
         // The next owner must be able to read them.
         batch.durability = Some(self.log.info().delivers);

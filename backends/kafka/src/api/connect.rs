@@ -69,9 +69,9 @@ impl KafkaOptions {
     /// The pattern is resolved once. To pick up topics that are created later, use
     /// [`subscribe_matching`](Self::subscribe_matching).
     ///
-    /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
-    /// topics are left out with a warning. They are recognized by the claim that a consumer writes there when it
-    /// starts. If a topic gets one later, its consumer stops there with [`Config`](ErrorKind::Config).
+    /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter, park, controls
+    /// and overflow topics are left out with a warning. They are recognized by a record that a consumer has written
+    /// there. If a topic gets one later, its consumer stops there with [`Config`](ErrorKind::Config).
     /// [`create`](Self::create) has no effect here.
     ///
     /// # Cancel safety
@@ -86,13 +86,13 @@ impl KafkaOptions {
         let all = spawn_blocking("connect to the matching topics", move || connect_to_all(self));
         let mut sources = Vec::new();
         for log in all.await? {
-            let holds_dead_letters = starts_with_claim(&log).await?;
+            let is_claimed = starts_with_claim(&log).await?;
             log.0.source_check.enable();
             log.0.state.reader.close_client();
-            if holds_dead_letters {
+            if is_claimed {
                 tracing::warn!(
                     target: "procession::kafka",
-                    "{operation}: leaving out \"{}\", which is a dead-letter or park topic",
+                    "{operation}: leaving out \"{}\", which is a dead-letter, park, controls or overflow topic",
                     log.topic()
                 );
             } else {
@@ -100,7 +100,7 @@ impl KafkaOptions {
             }
         }
         if sources.is_empty() {
-            let hint = "only dead-letter or park topics match; to read one, connect to it by name";
+            let hint = "only dead-letter, park, controls or overflow topics match; to read one, connect to it by name";
             return Err(Error::new(ErrorKind::NotFound, operation).with_hint(hint));
         }
         Ok(sources)

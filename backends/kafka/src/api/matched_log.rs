@@ -20,19 +20,19 @@ pub(super) struct MatchedLog {
     log: KafkaLog,
     clients: Arc<Clients>,
     lane: Lane,
-    holds_dead_letters: AtomicBool,
+    is_claimed: AtomicBool,
 }
 
 impl MatchedLog {
     pub(super) fn new(log: KafkaLog, clients: &Arc<Clients>) -> Self {
         log.0.source_check.enable();
         let (clients, lane) = (Arc::clone(clients), Lane::new());
-        Self { log, clients, lane, holds_dead_letters: AtomicBool::new(false) }
+        Self { log, clients, lane, is_claimed: AtomicBool::new(false) }
     }
 
-    /// False once it has turned out to be a dead-letter or park topic.
+    /// False once it has turned out to be a subscription's own topic.
     pub(super) fn is_source(&self) -> bool {
-        !self.holds_dead_letters.load(Ordering::SeqCst)
+        !self.is_claimed.load(Ordering::SeqCst)
     }
 
     /// Returns `result` if the topic is still the one that the log connected to. Requests name only the topic, so
@@ -118,12 +118,12 @@ impl Log for MatchedLog {
             match self.if_present(self.log.barriers(chunk).await).await {
                 // Without a growth barrier, only the source check fails in this way.
                 Err(error) if error.kind() == ErrorKind::Config => {
-                    self.holds_dead_letters.store(true, Ordering::SeqCst);
+                    self.is_claimed.store(true, Ordering::SeqCst);
                 }
                 result => return result,
             }
         }
-        Err(self.unavailable("it is a dead-letter or park topic, which the pattern now leaves out"))
+        Err(self.unavailable("it is a dead-letter, park, controls or overflow topic, which the pattern now leaves out"))
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

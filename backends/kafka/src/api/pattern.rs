@@ -45,6 +45,7 @@ impl KafkaOptions {
     /// | Is deleted and created again | It is a new log: no progress, parked record or inbox entry of the old one applies. The member drains its partitions and joins again |
     /// | Begins with two underscores, or is a dead-letter, park, controls or overflow topic of this consumer | It never matches |
     /// | Is the dead-letter or park topic of another subscription | It is removed with a warning at that subscription's claim, which precedes its letters unless retention has deleted it |
+    /// | Is the controls or overflow topic of another subscription | It is removed with a warning at the first record that a member of 0.2 or later has written there |
     /// | Holds dead letters that were copied to it | They run, as other records do |
     ///
     /// # Ordering

@@ -1,7 +1,8 @@
-//! Keeps dead-letter and park topics out of the sources that a pattern selects.
+//! Keeps the dead-letter, park, controls and overflow topics of any subscription out of the sources that a pattern selects.
 //!
 //! Only a consumer's claim shows that a topic is one: it precedes that consumer's letters, and names the topic. The
-//! letters themselves prove nothing, because an operator may copy them back to a source.
+//! letters themselves prove nothing, because an operator may copy them back to a source. In a controls or overflow
+//! topic, every record is a claim, except those from before 0.2.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,7 +26,7 @@ impl SourceCheck {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the chunk shows that a pattern has selected a dead-letter or park topic.
+    /// Whether the chunk shows that a pattern has selected such a topic.
     pub(super) fn refuses(&self, log: &dyn Log, chunk: &Chunk) -> bool {
         self.is_enabled.load(Ordering::Relaxed) && has_claim(log, chunk)
     }
@@ -37,8 +38,8 @@ impl SourceCheck {
         }
         let operation = format!("consume topic \"{}\"", log.info().name);
         Err(Error::new(ErrorKind::Config, operation).with_hint(
-            "it is a dead-letter or park topic, which no consumer had claimed when it matched the pattern; narrow the \
-             pattern",
+            "it is a dead-letter, park, controls or overflow topic, which no consumer had claimed when it matched the \
+             pattern; narrow the pattern",
         ))
     }
 }
@@ -66,6 +67,9 @@ pub(super) async fn starts_with_claim(log: &dyn Log) -> Result<bool, Error> {
 
 fn has_claim(log: &dyn Log, chunk: &Chunk) -> bool {
     // Every record of a dead-letter topic has the header, so other topics pay for one record of a chunk.
-    chunk.records.first().is_some_and(|first| first.headers().get(LETTER_HEADER).is_some())
-        && chunk.records.iter().any(|stored| is_claim_in(log, stored))
+    let Some(last) = chunk.records.last() else { return false };
+    match last.headers().get(LETTER_HEADER) {
+        Some(_) => chunk.records.iter().any(|stored| is_claim_in(log, stored)),
+        None => is_claim_in(log, last),
+    }
 }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
 use procession_core::{
-    Budget, ConsumerBuilder, ErrorKind, Failure, GroupCondition, Letter, Log, Offset, Partition,
-    Policy, Record, RecordId, Turn, Want, Warning,
+    Budget, ConsumerBuilder, Control, ErrorKind, Failure, GroupCondition, Letter, Log, Offset,
+    Partition, Policy, Record, RecordId, Turn, Want, Warning,
 };
 use procession_kafka::{KafkaLog, KafkaOptions, Protocol};
 
@@ -220,6 +220,29 @@ fn a_new_topic_takes_no_partition_away_and_a_foreign_park_topic_is_left_out() {
     topics.send("a", &["2"]);
     topics.expect(&member, "a", &["1", "2"]);
     assert_eq!(member.leave().records_done, 2);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_foreign_controls_topic_is_left_out() {
+    let topics = Topics::new();
+    topics.create("a", 1, &["1"]);
+    block_on(topics.admin.create(&topics.name("controls"), 1, &[("cleanup.policy", "compact")]));
+    let other = topics.log("a").subscribe(topic_name("other")).controls(topics.log("controls"));
+    let succeed = |_| ready(Ok::<_, Failure>(()));
+    let other =
+        Member::start(other.build().unwrap(), move |consumer| block_on(consumer.run(succeed)));
+    block_on(other.handle.store_control(Control::PauseGroup("paused".into()))).unwrap();
+    other.leave();
+
+    let member = topics.run(topics.builder(topics.options()));
+    member.wait("the controls topic", |_| {
+        let seen = topics.seen.lock().unwrap();
+        !seen.removed.is_empty() || seen.done.contains_key("controls")
+    });
+    topics.expect(&member, "a", &["1"]);
+    assert_eq!(member.leave().records_done, 1);
+    assert_eq!(block_on(topics.options().matching()).unwrap().len(), 1);
 }
 
 #[test]
