@@ -253,10 +253,7 @@ fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::E
 }
 
 fn time_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    parse(from, "a duration such as \"10m\", or \"unlimited\"", |text| match text {
-        "unlimited" => Some(Duration::MAX),
-        _ => humantime::parse_duration(text).ok(),
-    })
+    parse(from, "a duration such as \"10m\", or \"unlimited\"", crate::production::parse_time_limit)
 }
 
 fn start<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Start>, D::Error> {

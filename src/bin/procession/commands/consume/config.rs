@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use procession::{ConsumerSettings, GroupKey};
-use procession_core::production::Role;
-use serde::de::{Error as _, IntoDeserializer};
+use procession_core::production::{Role, parse_time_limit};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
 use toml::de::DeTable;
@@ -225,22 +225,15 @@ impl<'de> Deserialize<'de> for PolicyName {
     }
 }
 
-fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    let limit = humantime::parse_duration(&String::deserialize(from)?).ok();
-    let invalid =
-        || D::Error::custom(r#"expected a duration above zero, such as "250ms" or "30s""#);
-    limit.filter(|it| !it.is_zero()).map(Some).ok_or_else(invalid)
-}
-
 fn retention<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     super::retention(&String::deserialize(from)?).map(Some).map_err(D::Error::custom)
 }
 
 fn time_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    match String::deserialize(from)? {
-        text if text == "unlimited" => Ok(Some(Duration::MAX)),
-        text => timeout(text.into_deserializer()),
-    }
+    let limit = parse_time_limit(&String::deserialize(from)?);
+    let invalid =
+        || D::Error::custom(r#"expected a duration above zero, such as "250ms" or "30s""#);
+    limit.filter(|it| !it.is_zero()).map(Some).ok_or_else(invalid)
 }
 
 fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {

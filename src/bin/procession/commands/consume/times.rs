@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use procession_core::production::parse_time_limit;
+
 /// A number without a unit is in seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("ms", 0.001), ("s", 1.0), ("min", 60.0), ("m", 60.0), ("h", 3600.0), ("", 1.0)];
@@ -16,9 +18,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
 
 /// Unlike a timeout, it needs a unit, which may be days.
 pub(crate) fn retention(text: &str) -> Result<Duration, &'static str> {
-    if text == "unlimited" {
-        return Ok(Duration::MAX);
-    }
-    let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() > 0);
+    let time = parse_time_limit(text).filter(|time| time.as_millis() > 0);
     time.ok_or("expected a time above zero, such as 12h or 7d, or `unlimited`")
 }
