@@ -219,7 +219,7 @@ fn a_command_that_outlasts_the_drain_is_killed_before_its_record_runs_again() {
     let script = "if kill -0 $(cat pid); then echo overlap; else cat; echo; fi >> ran";
     let new = Sidecar::start(&folder, &format!("{EXEC} {} --exec {script}", options("new")));
     old.wait().fails(&["will run again: 1"]);
-    wait_until(|| folder.read("ran").lines().count() == 3);
+    wait_until(|| folder.read("ran").matches('\n').count() == 3);
     assert_eq!(folder.read("ran"), "slow\nslow\nnext\n");
     new.stop();
 }
