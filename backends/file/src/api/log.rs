@@ -108,7 +108,7 @@ use crate::worker::join_others;
 /// |---|---|
 /// | Read cache | 2 MiB, plus 2 MiB of decompressed batches (or one batch, if that is larger) |
 /// | Offset indexes | 4 MiB, plus those of the active segment and the two used last: up to 16 KiB per partition and segment |
-/// | Key table | `groups_max` keys, or the keys of the segments without an index if those are more |
+/// | Key table | `groups_max` keys and 64 MB of them by default, or the keys of the segments without an index if those are more |
 /// | Key filters | 1.25 bytes per distinct key and sealed segment, and up to 3 more if new keys keep arriving. Only retention bounds them |
 /// | Links of recently read records, after a resize | About 3 MiB |
 /// | Opening and backup | One segment, temporarily |

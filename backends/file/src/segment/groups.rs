@@ -2,7 +2,7 @@
 //!
 //! Groups of the segment being written are in memory. When a segment is sealed its groups go into
 //! that segment's index file, and from then on they may be evicted (in turn, at
-//! `groups_max`); a group that is not in memory is looked up in the index files, newest first,
+//! `groups_max`, or earlier if their keys are long); a group that is not in memory is looked up in the index files, newest first,
 //! behind one small filter each. So memory holds at most `groups_max` groups, or those of the
 //! segments whose index is not written yet, if these are more.
 //! A [`Summary`] in front of the index files answers for keys that are in none of them.
@@ -18,6 +18,12 @@ use super::lookup::{GroupLast, Lookup};
 use crate::format::frame::{NO_PREVIOUS, RecordPosition};
 use crate::segment::summary::{Summary, Update};
 
+/// The keys in the table take at most this much for each of `groups_max`, on average.
+const KEY_BYTES_PER_GROUP: usize = 64;
+/// A new key pays for one more round of eviction per this many bytes. So the hand passes every slot while the keys
+/// grow by a few bytes for each.
+const KEY_BYTES_PER_ROUND: usize = 256;
+
 #[derive(Debug)]
 pub(crate) struct Groups {
     table: HashTable<u32>,
@@ -26,6 +32,8 @@ pub(crate) struct Groups {
     /// Slots that were evicted and are not reused yet.
     free: Vec<usize>,
     groups_max: usize,
+    /// The length of all keys in `slots`. Free slots can have one too.
+    key_bytes: usize,
     /// The segment that new records go to.
     current: u64,
     /// Slots with a record in `current`.
@@ -83,6 +91,7 @@ impl Groups {
             hand: 0,
             free: Vec::new(),
             groups_max,
+            key_bytes: 0,
             current,
             touched: Vec::new(),
             indexed: current.saturating_sub(1),
@@ -358,6 +367,7 @@ impl Groups {
         if self.free.is_empty() && self.slots.len() >= self.groups_max {
             self.evict();
         }
+        self.make_room(key.len());
         let free = self.free.pop();
         // Keys often have one length, so the evicted key's allocation fits.
         let key = match free.map(|at| std::mem::take(&mut self.slots[at].key)) {
@@ -365,7 +375,10 @@ impl Groups {
                 old.copy_from_slice(key);
                 old
             }
-            _ => key.into(),
+            old => {
+                self.key_bytes = self.key_bytes + key.len() - old.map_or(0, |old| old.len());
+                key.into()
+            }
         };
         // Segment 0 does not exist: the slot counts as untouched.
         let slot = Slot { hash, key, sequence, offset, segment: 0, partition, moved: false };
@@ -382,6 +395,21 @@ impl Groups {
         let slots = &self.slots;
         self.table.insert_unique(hash, at as u32, |at| slots[*at as usize].hash);
         at
+    }
+
+    /// Evicts groups and frees their keys, if a new key of this length exceeds the bound in bytes.
+    fn make_room(&mut self, bytes: usize) {
+        let bytes_max = self.groups_max.saturating_mul(KEY_BYTES_PER_GROUP);
+        for _ in 0..=bytes / KEY_BYTES_PER_ROUND {
+            if self.key_bytes + bytes <= bytes_max {
+                return;
+            }
+            let before = self.free.len();
+            self.evict();
+            for at in &self.free[before..] {
+                self.key_bytes -= std::mem::take(&mut self.slots[*at].key).len();
+            }
+        }
     }
 
     /// Evicts the indexed groups among the next 64 slots; in a batch, their cache misses overlap.

@@ -1,7 +1,8 @@
-//! How much memory a record keeps alive.
+//! How much memory a record, or a log, keeps alive.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::ops::Range;
 
 use futures::executor::block_on;
 use procession_core::*;
@@ -42,6 +43,33 @@ fn a_held_key_does_not_keep_its_payload_alive() {
     drop(log);
     let bytes = freed_by(|| drop(key));
     assert!(bytes <= 17 << 10, "a key keeps {bytes} bytes alive");
+}
+
+#[test]
+fn long_keys_do_not_enlarge_the_table_of_keys() {
+    let disk = MemoryDisk::new();
+    let (log, mut steps) = small(&disk).partitions(1).groups_max(10_000).open_stepped().unwrap();
+    let mut send = |numbers: Range<u32>, key_bytes: usize, sequence: u64| {
+        for number in numbers {
+            let record = Record::new(format!("{number:0key_bytes$}"), Vec::new());
+            let appending = log.append(Batch::one(Partition::new(0), record));
+            while let Some(worker) = steps.ready().first().copied() {
+                steps.step(worker);
+            }
+            for outcome in block_on(appending) {
+                let Outcome::Stored(receipt) = outcome else { panic!("{outcome:?}") };
+                assert_eq!(receipt.sequence, Some(Sequence::new(sequence)));
+            }
+        }
+    };
+    // The long keys must also displace short ones.
+    send(0..5_000, 8, 0);
+    send(0..5_000, 2_000, 0);
+    // Evicted keys continue their sequences.
+    send(0..100, 8, 1);
+    send(0..100, 2_000, 1);
+    let bytes = freed_by(|| drop((log, steps)));
+    assert!((1 << 19..3 << 20).contains(&bytes), "10 MB of keys keep {bytes} bytes alive");
 }
 
 fn freed_by(work: impl FnOnce()) -> usize {

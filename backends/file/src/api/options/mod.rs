@@ -159,6 +159,8 @@ impl OpenOptions {
 
     /// Sets how many groups have their last sequence cached in memory. Default: 1,000,000. Other
     /// groups are looked up in the index files on their next append.
+    ///
+    /// The cached keys take at most 64 bytes for each of these groups, so fewer long keys are cached.
     pub const fn groups_max(mut self, groups: usize) -> Self {
         self.groups_max = groups;
         self
