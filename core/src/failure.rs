@@ -579,6 +579,16 @@ pub(crate) fn truncate(error: &str, bytes_max: usize) -> &str {
     &error[..end]
 }
 
+/// The words of an error, without those that contain a digit. A status code, as in "answered 422", is kept.
+pub fn without_ids(error: &str) -> impl Iterator<Item = &str> {
+    let mut before = "";
+    error.split([' ', '"', ',']).filter(move |word| {
+        let previous = std::mem::replace(&mut before, word).trim_end_matches(':');
+        matches!(previous, "answered" | "status" | "code")
+            || !word.contains(|it: char| it.is_ascii_digit())
+    })
+}
+
 /// The user's function that classifies handler errors.
 pub(crate) type Classify = dyn Fn(&(dyn StdError + 'static)) -> Class + Send + Sync;
 

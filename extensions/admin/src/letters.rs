@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::time::SystemTime;
 
 use axum::http::StatusCode;
-use procession_core::{GroupKey, GroupLetters, Handle, HealthProblem, Letters, Timestamp};
+use procession_core::{
+    GroupKey, GroupLetters, Handle, HealthProblem, Letters, Timestamp, without_ids,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -72,7 +74,8 @@ pub fn newest_errors(mut entries: Vec<&GroupLetters>) -> Value {
     entries.sort_by_key(|it| Reverse((it.head.at, it.first)));
     let (mut order, mut by_error) = (Vec::new(), HashMap::<_, Vec<_>>::new());
     for entry in entries {
-        let Some(words) = entry.head.error.as_deref().map(without_ids) else { continue };
+        let Some(error) = entry.head.error.as_deref() else { continue };
+        let words: Vec<_> = without_ids(error).collect();
         if order.len() < ERRORS_MAX && !by_error.contains_key(&words) {
             order.push(words.clone());
             by_error.insert(words, vec![entry]);
@@ -92,17 +95,6 @@ pub fn newest_errors(mut entries: Vec<&GroupLetters>) -> Value {
         })
     };
     order.iter().map(sum_up).collect()
-}
-
-/// The words of an error, without those that contain a digit. A status code, as in "answered 422", is kept.
-pub fn without_ids(error: &str) -> Vec<&str> {
-    let mut before = "";
-    let words = error.split([' ', '"', ',']).filter(|word| {
-        let previous = std::mem::replace(&mut before, word).trim_end_matches(':');
-        matches!(previous, "answered" | "status" | "code")
-            || !word.contains(|it: char| it.is_ascii_digit())
-    });
-    words.collect()
 }
 
 /// The seconds since the group's first letter was written.

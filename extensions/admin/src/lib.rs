@@ -143,7 +143,7 @@ mod tenants;
 
 pub use admin::Admin;
 #[doc(hidden)]
-pub use letters::{newest_errors, without_ids};
+pub use letters::newest_errors;
 #[doc(hidden)]
 pub use peers::call;
 pub use prometheus::{install_recorder, render_metrics};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use procession::HealthProblem;
-use procession::admin::without_ids;
+use procession_core::without_ids;
 use serde_json::Value;
 
 use super::answer::{age, items, key_name, logs, tenant_name, text, words};
@@ -124,7 +124,7 @@ fn summary(view: &Value) -> String {
 fn retrying(view: &Value) -> Option<String> {
     let errors = Vec::from_iter(items(&view["retrying"]).iter().map(|it| text(&it["last_error"])));
     let times =
-        |error: &str| errors.iter().filter(|it| without_ids(it) == without_ids(error)).count();
+        |error: &str| errors.iter().filter(|it| without_ids(it).eq(without_ids(error))).count();
     // Among equals, the last one is the maximum.
     let error = errors.iter().rev().max_by_key(|it| times(it))?;
     Some(format!(
