@@ -4,9 +4,13 @@ use std::pin::pin;
 use std::sync::Mutex;
 
 use futures::FutureExt;
-use futures::future::select;
-use procession::{Failure, Letters, Log, Policy, Retry, Turn};
+use futures::future::{join, join_all, select};
+use procession::{
+    Consumer, Event, Failure, Handle, Letters, Log, LogId, Partition, PartitionId, Policy, Retry,
+    Turn,
+};
 use procession_memory::MemoryLog;
+use procession_testkit::ManualMembership;
 
 use crate::faulty_logs::slow_log;
 use crate::shop::{Shop, beside, ms};
@@ -336,6 +340,42 @@ fn a_redrive_that_crashes_the_process_at_every_start_is_ended() {
 }
 
 #[test]
+fn members_that_are_cut_off_in_turn_do_not_end_a_redrive() {
+    for count in [2, 3] {
+        let (shop, log, letters) = parked();
+        shop.world.block_on(letters.redrive("a")).unwrap();
+        let partitions =
+            Vec::from_iter((0..2).map(|it| PartitionId::new(LogId::new(0), Partition::new(it))));
+        let members = Vec::from_iter((0..count).map(|_| ManualMembership::default()));
+        let consumers = Vec::from_iter(members.iter().map(|member| {
+            let builder = shop.builder(Policy::park(log.clone())).retry(Retry::exponential());
+            builder.membership(member.clone()).build().unwrap()
+        }));
+        let handles = Vec::from_iter(consumers.iter().map(Consumer::handle));
+        let handler = async |turn| {
+            shop.world.sleep(ms(5_000)).await;
+            shop.clone().handle(turn).await
+        };
+        let runs = join_all(consumers.into_iter().map(|consumer| consumer.run_local(handler)));
+        let network = async {
+            shop.world.sleep(ms(100)).await;
+            for member in members.iter().cycle().take(20) {
+                member.inlet(0).event(Event::Assigned(partitions.clone()));
+                shop.world.sleep(ms(2_000)).await;
+                member.inlet(0).event(Event::Lost(partitions.clone()));
+                shop.world.sleep(ms(100)).await;
+            }
+            members[0].inlet(0).event(Event::Assigned(partitions.clone()));
+            shop.world.sleep(ms(20_000)).await;
+            handles.iter().for_each(Handle::request_shutdown);
+        };
+        let (results, ()) = shop.world.block_on(join(runs, network));
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert_eq!(shop.done_of("a"), ["0", "1", "2"], "{count} members");
+    }
+}
+
+#[test]
 fn a_turn_that_hangs_delays_the_redrive_of_no_other_group() {
     let bad = ["a:0", "b:0", "c:0"];
     let (shop, log) = (Shop { log: MemoryLog::new(1), ..Shop::new(&bad) }, MemoryLog::new(1));
@@ -391,10 +431,7 @@ fn no_letter_starts_after_a_command_that_the_consumer_is_still_reading() {
             assert_eq!(*started.lock().unwrap(), before, "discarded after {after} ms");
             handle.request_shutdown();
         };
-        shop.world
-            .block_on(futures::future::join(consumer.run_local(handler), operator))
-            .0
-            .unwrap();
+        shop.world.block_on(join(consumer.run_local(handler), operator)).0.unwrap();
         assert_eq!(left(&shop, &letters), [""; 0]);
     }
 }

@@ -24,7 +24,7 @@ use crate::runtime::BoxFuture;
 use crate::store::Key;
 use crate::types::{
     Checkpoint, Claim, Continuation, Epoch, LogName, Marks, Offset, Partition, PartitionId,
-    Progress, Record, Replay,
+    Progress, Ranges, Record, Replay,
 };
 use crate::{Error, ErrorKind, Remedy, wording};
 
@@ -174,9 +174,9 @@ impl Io<'_> {
         self.engine.locked(|state| state.assignment().wants(self.claim.partition))
     }
 
-    /// Whether the partition's last consumer in this process was dropped, which is no crash.
-    fn follows_drop(self) -> bool {
-        self.engine.locked(|state| state.was_dropped(self.key))
+    /// Whether this process has outlived its last claim of the partition, which other members take for a crash.
+    fn has_survived(self) -> bool {
+        self.engine.locked(|state| state.has_survived(self.claim.partition, self.key))
     }
 
     fn log_name(self) -> String {
@@ -347,7 +347,7 @@ impl<'a> ClaimLoad<'a> {
     async fn end_crashing_redrives(&mut self, index: &PartitionIndex) -> Result<bool, Error> {
         let (Io { engine, claim, .. }, crashes) = (self.io, index.crashes());
         if !index.is_busy()
-            || self.io.follows_drop()
+            || self.io.has_survived()
             || crashes < engine.options().retry.crashes_max().max(2)
         {
             return Ok(false);
@@ -426,8 +426,14 @@ impl<'a> ClaimLoad<'a> {
     ) -> Result<(), Error> {
         let Io { engine, loader, claim, key } = self.io;
         loaded.index.replay = self.replay;
-        if loaded.index.is_busy() && !self.io.follows_drop() {
-            self.write(&ControlRecord::Resumed).await?;
+        if loaded.index.is_busy() {
+            if !self.io.has_survived() {
+                self.write(&ControlRecord::Resumed).await?;
+            } else if loaded.index.crashes() > 0 {
+                // Resets the count. A record that did crash the others crashes this process too.
+                let letters = Ranges::default();
+                self.write(&ControlRecord::Finished { letters, epoch: claim.epoch }).await?;
+            }
         }
         if loaded.long_scan && loaded.summary.is_empty() {
             // The next claim must absorb the same letters if this one commits nothing.

@@ -443,6 +443,11 @@ impl<T> CrashGuard<T> {
         self.update_active(partition);
     }
 
+    /// Whether its last claim of the partition has ended without a last commit.
+    pub(super) fn has_released(&self, partition: PartitionId) -> bool {
+        self.released.contains_key(&partition)
+    }
+
     /// The consumer ends. The claims that lack a last commit are no crash for the next consumer in this process.
     pub(super) fn close(mut self, key_of: impl Fn(PartitionId) -> Key, dropped: DroppedClaims) {
         for partition in self.claims.keys().copied().collect::<Vec<_>>() {

@@ -35,9 +35,10 @@ impl State {
         Ok(progress)
     }
 
-    /// Whether a consumer of this process has left the partition without a last commit.
-    pub(crate) fn was_dropped(&self, key: &Key) -> bool {
-        self.dropped_claims.contains(key)
+    /// Whether this consumer, or a dropped one of this process, has left the partition without a last commit.
+    pub(crate) fn has_survived(&self, partition: PartitionId, key: &Key) -> bool {
+        self.crash_guard.as_ref().is_some_and(|guard| guard.has_released(partition))
+            || self.dropped_claims.contains(key)
     }
 
     /// What the guard wants before the executor is asked for another turn.
