@@ -1,5 +1,6 @@
 //! Waiting for running turns to end before a partition is given up.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -78,23 +79,21 @@ pub(crate) struct DrainState {
 
 #[derive(Default)]
 struct Inner {
-    pending: Vec<PartitionId>,
+    pending: HashSet<PartitionId>,
     drained: Vec<Drained>,
     waker: Option<Waker>,
 }
 
 impl DrainState {
     pub(crate) fn new(pending: Vec<PartitionId>) -> Arc<Self> {
-        let inner = Inner { pending, ..Inner::default() };
+        let inner = Inner { pending: pending.into_iter().collect(), ..Inner::default() };
         Arc::new(Self { inner: Mutex::new(inner), ended: Condvar::new() })
     }
 
     /// Records that the partition's last turn has ended.
     pub(crate) fn report(&self, drained: Drained) {
         let mut inner = self.lock();
-        let before = inner.pending.len();
-        inner.pending.retain(|partition| *partition != drained.partition);
-        if inner.pending.len() == before {
+        if !inner.pending.remove(&drained.partition) {
             return;
         }
         inner.drained.push(drained);
@@ -160,7 +159,7 @@ impl Drain {
     fn expire(&mut self) {
         self.expired = true;
         let pending = self.state.lock().pending.clone();
-        for partition in pending {
+        for partition in ascending(pending) {
             let drained = self.source.expire(partition);
             if drained.open == 0 {
                 self.state.report(drained);
@@ -171,11 +170,18 @@ impl Drain {
     fn finish(&self) -> Vec<Drained> {
         let late = std::mem::take(&mut self.state.lock().pending);
         let expired: Vec<Drained> =
-            late.into_iter().map(|partition| self.source.expire(partition)).collect();
+            ascending(late).into_iter().map(|partition| self.source.expire(partition)).collect();
         let mut drained = std::mem::take(&mut self.state.lock().drained);
         drained.extend(expired);
         drained
     }
+}
+
+/// A simulation replays only if partitions expire in a fixed order.
+fn ascending(partitions: HashSet<PartitionId>) -> Vec<PartitionId> {
+    let mut partitions: Vec<_> = partitions.into_iter().collect();
+    partitions.sort_unstable();
+    partitions
 }
 
 impl Future for Drain {

@@ -5,6 +5,8 @@ use crate::types::Budget;
 
 /// Up to this size a claim is checked at each commit. A larger one is checked when it is revoked.
 pub(super) const CHECKED_RECORDS_MAX: usize = 1024;
+/// Each revocation checks the totals of all claims, so with more of them a shutdown would take too long.
+const CHECKED_CLAIMS_MAX: u32 = 256;
 
 impl Chains {
     pub(super) fn check_accounts(&self, slot: u32) {
@@ -27,6 +29,9 @@ impl Chains {
     }
 
     pub(super) fn check_totals(&self) {
+        if self.claims.len() > CHECKED_CLAIMS_MAX {
+            return;
+        }
         let all = || (0..self.claims.len()).filter_map(|slot| self.claims.live(slot));
         debug_assert_eq!(self.held, all().map(|it| it.held).fold(Budget::ZERO, Budget::plus));
         debug_assert_eq!(self.reloaded_bytes, all().map(|it| it.reloaded_bytes).sum::<u64>());

@@ -30,6 +30,11 @@ pub(super) struct Claims {
     deferred_until: Option<Nanos>,
     /// Slots that hold well more than their shares. May include some that no longer do.
     in_excess: SortedMap<u32, Excess>,
+    /// The shares have changed since the claims were last charged.
+    are_charges_stale: bool,
+    /// How many slots have been visited for that.
+    #[cfg(test)]
+    pub(super) recharged: usize,
 }
 
 /// Why a claim holds more than its share of the bytes.
@@ -63,6 +68,9 @@ impl Claims {
             deferred: Vec::new(),
             deferred_until: None,
             in_excess: SortedMap::new(),
+            are_charges_stale: false,
+            #[cfg(test)]
+            recharged: 0,
         }
     }
 
@@ -172,6 +180,7 @@ impl Claims {
         held: Budget,
         is_active: impl Fn(&LiveClaim) -> bool,
     ) -> bool {
+        self.update_charges();
         let (budget, share) = (self.pool.budget(), self.pool.share());
         if held.bytes < budget.bytes {
             return false;
@@ -191,9 +200,29 @@ impl Claims {
         total - largest >= (budget.bytes / 4).max(EXCESS_BYTES_MIN)
     }
 
-    /// Divides the budget again after a claim joins or leaves.
+    /// Divides the budget again after a claim joins or leaves. Thousands can do so together, so the claims are charged
+    /// again only before the next read.
     pub(super) fn divide_budget(&mut self, joins: bool) {
         self.pool.divide(joins);
+        self.are_charges_stale = true;
+    }
+
+    /// Call this before records are admitted, or credit is announced.
+    #[inline]
+    pub(super) fn update_charges(&mut self) {
+        if self.are_charges_stale {
+            self.charge_all();
+        }
+    }
+
+    #[cold]
+    fn charge_all(&mut self) {
+        self.are_charges_stale = false;
+        #[cfg(test)]
+        {
+            self.recharged += self.slots.len();
+        }
+        self.pool.clear_charges();
         for live in self.slots.iter_mut().filter_map(|slot| slot.live.as_mut()) {
             live.charge_again(&mut self.pool);
         }
@@ -272,6 +301,7 @@ impl Claims {
     /// The next claim whose window has moved, and the window.
     #[inline]
     pub(super) fn next_credit(&mut self) -> Option<(Claim, Budget)> {
+        self.update_charges();
         if self.credit_queue.is_empty() { None } else { self.pop_credit() }
     }
 

@@ -286,6 +286,7 @@ impl GroupExecutor for Chains {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
         self.admissions += 1;
+        self.claims.update_charges();
         self.close_window_if_due(now);
         self.read_ahead.admitted(chunk.records.len() as u64, now);
         self.admit_chunk(slot, chunk, now);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
-use procession_core::{Error, ErrorKind, Key, LocalMembership, LogInfo, PartitionId};
+use procession_core::{Error, ErrorKind, Key, LocalMembership, LogId, LogInfo, PartitionId};
 
 use super::lease_file;
 use super::proxy::Proxy;
@@ -144,10 +144,11 @@ impl Leases {
     /// Fails unless a member of `client` holds the partition of `key`.
     pub(super) fn check(&self, client: ClientId, key: &Key) -> Result<(), Error> {
         let holds = |Member { holder, .. }: &Member| {
-            let uuid = |id: &PartitionId| Some(holder.logs.get(id.log.get() as usize)?.0);
-            let is_key =
-                |id: &PartitionId| id.partition == key.partition && uuid(id) == Some(key.log);
-            *holder.subscription == *key.subscription && holder.partitions.iter().any(is_key)
+            let logs = (0..).zip(&holder.logs).filter(|(_, log)| log.0 == key.log);
+            let mut ids = logs.map(|(log, _)| PartitionId::new(LogId::new(log), key.partition));
+            // The proxy lists its partitions in ascending order.
+            *holder.subscription == *key.subscription
+                && ids.any(|id| holder.partitions.binary_search(&id).is_ok())
         };
         let mut members = self.members.range((client, 0)..=(client, u64::MAX));
         // Transient: the consumer retries until its next renewal tells it that it has lost the partition.

@@ -23,8 +23,8 @@ pub(in crate::consumer::state) struct Incoming {
     tenants: Option<TenantRule>,
     entries: BTreeMap<Name, Seen>,
     claims: SortedMap<PartitionId, Claimed>,
-    /// Some claim has results. Those of an expired entry outlast it.
-    has_results: bool,
+    /// The results of an expired entry outlast it.
+    claims_with_results: usize,
     /// When the last load began.
     loaded_at: Option<Instant>,
     /// No load for an expiry begins earlier. `None` while one is in flight.
@@ -102,7 +102,7 @@ impl Incoming {
             tenants,
             entries,
             claims,
-            has_results: false,
+            claims_with_results: 0,
             loaded_at: None,
             load_at: Some(None),
             spent_notes: Vec::new(),
@@ -112,7 +112,7 @@ impl Incoming {
     /// Whether every turn may run, and no entry needs a timer.
     #[inline]
     pub(in crate::consumer::state) fn is_idle(&self) -> bool {
-        self.entries.is_empty() && !self.has_results && self.spent_notes.is_empty()
+        self.entries.is_empty() && self.claims_with_results == 0 && self.spent_notes.is_empty()
     }
 
     /// Applies a load of the stored controls that `began` then.
@@ -254,17 +254,14 @@ impl Incoming {
             marks,
             results: BTreeMap::new(),
         };
+        self.release(claim.partition);
         self.claims.insert(claim.partition, claimed);
         self.settle(claim.partition);
     }
 
     pub(in crate::consumer::state) fn release(&mut self, partition: PartitionId) {
-        self.claims.remove(&partition);
-        self.note_results();
-    }
-
-    fn note_results(&mut self) {
-        self.has_results = self.claims.values().any(|it| !it.results.is_empty());
+        let claimed = self.claims.remove(&partition);
+        self.claims_with_results -= usize::from(claimed.is_some_and(|it| !it.results.is_empty()));
     }
 
     /// Adds the mark of this claim's own handover. Returns false if the claim has ended.
@@ -432,6 +429,7 @@ impl Incoming {
             through < progress.next || progress.covers(through) && !skipped.contains(&through)
         };
         let before = marks.len();
+        self.claims_with_results -= usize::from(!results.is_empty());
         marks.retain(|epoch, _| {
             if epoch == own {
                 return true;
@@ -454,9 +452,8 @@ impl Incoming {
             if seen.entry.is_running() { !seen.is_expired } else { has_uncommitted }
         });
         results.retain(|group, through| !is_committed(group, *through));
-        let has_dropped = marks.len() < before;
-        self.note_results();
-        has_dropped
+        self.claims_with_results += usize::from(!results.is_empty());
+        marks.len() < before
     }
 
     fn of(&self, place: Place) -> impl Iterator<Item = (Epoch, &Seen)> {

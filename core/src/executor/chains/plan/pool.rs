@@ -60,10 +60,13 @@ impl Pool {
         self.share
     }
 
-    /// A claim joins or leaves. This clears all charges, so the caller must charge each claim again.
+    /// A claim joins or leaves. The caller must clear the charges, and charge each claim again.
     pub(crate) fn divide(&mut self, joins: bool) {
         self.claims = if joins { self.claims + 1 } else { self.claims - 1 };
         self.share = part(self.budget, self.claims);
+    }
+
+    pub(crate) const fn clear_charges(&mut self) {
         self.charged = Budget::ZERO;
     }
 

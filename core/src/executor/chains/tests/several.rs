@@ -197,3 +197,19 @@ fn a_linger_that_is_cut_short_leaves_no_alarm_behind() {
     }
     assert!(bench.chains.timers.len() < 200, "{}", bench.chains.timers.len());
 }
+
+#[test]
+fn claims_that_come_or_go_together_are_charged_once() {
+    const CLAIMS: u32 = 2_000;
+    let mut bench = Bench::new(ChainsOptions::new());
+    (0..CLAIMS).for_each(|partition| bench.assign(claim(partition, 1), 0));
+    let windows = Vec::from_iter(std::iter::from_fn(|| bench.chains.credit()));
+    let share = bench.chains.claims.pool().share();
+    assert_eq!(windows.len(), CLAIMS as usize);
+    assert!(windows.iter().all(|(_, window)| *window == share), "{share:?}");
+    for how in [Revoke::Drain, Revoke::Fence] {
+        (1..CLAIMS).for_each(|partition| _ = bench.chains.revoke(claim(partition, 1), how));
+    }
+    assert_eq!(bench.chains.credit(), Some((claim(0, 1), bench.chains.claims.pool().budget())));
+    assert_eq!(bench.chains.claims.recharged, 2 * CLAIMS as usize);
+}
