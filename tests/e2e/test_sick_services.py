@@ -46,6 +46,17 @@ def orders(ce_partitionkey: str = Header()):
     finally:
         pool.putconn(connection)
 """
+WORKERS = """
+import asyncio, os
+from fastapi import FastAPI, Header
+app = FastAPI()
+@app.post("/orders")
+async def orders(ce_partitionkey: str = Header()):
+    os.write(1, f"{ce_partitionkey}\\n".encode())
+    if ce_partitionkey == "crash":
+        os._exit(1)
+    await asyncio.sleep(0.2)
+"""
 EXPRESS = """
 import express from "express";
 express().post("/orders", (request, response) => {
@@ -263,6 +274,24 @@ def test_a_record_that_crashes_the_service_is_parked(run: Run) -> None:
     # It waits about a minute after each of five crashes.
     sidecar = beside_good_keys(run, ["crash"], run.port, within=600)
     assert "key crash, offset" in sidecar.process.errors(), "expected a message that names the key"
+
+
+def test_a_record_that_ends_one_of_two_workers_is_named_and_waits(run: Run) -> None:
+    (run.folder / "workers.py").write_text(WORKERS)
+    pip_install("fastapi", "uvicorn")
+    service = run.start(["uvicorn", "--port", str(run.port), "--workers", "2", "--no-access-log", "workers:app"])
+    wait_until(lambda: service.errors().count("startup complete") == 2, "both workers to start")
+    send(run, "log", ["crash"])
+    sidecar, started, good = Sidecar(run, "log", run.port, "--park", "parked"), time.monotonic(), 0
+    while time.monotonic() - started < 120:
+        send(run, "log", [f"good-{good + n}" for n in range(10)])
+        good += 10
+        time.sleep(0.5)
+    wait_until(lambda: sidecar.count("records_done") == good, "the good keys to finish")
+    crashes = service.lines().count("crash")
+    print(f"{crashes} crashes in 120 s, and {len(service.lines()) - crashes - good} repeats of {good} good records")
+    assert "key crash, offset" in sidecar.process.errors(), "expected a message that names the key"
+    assert crashes <= 12, "expected the record to wait between its crashes"
 
 
 def test_a_record_that_crashes_the_service_behind_nginx_is_parked(run: Run) -> None:

@@ -242,7 +242,7 @@ impl Site {
             }
             Err(Failure::transient("502").unanswered())
         } else if was_up {
-            crashes.broke(record, String::new(), now);
+            crashes.broke(record, String::new(), started, now);
             Err(Failure::transient("the connection broke").unanswered())
         } else {
             crashes.refused(now);

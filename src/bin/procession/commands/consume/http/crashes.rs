@@ -6,6 +6,9 @@
 //! 3. After [`CRASHES_MAX`] crashes it fails permanently, unless the service seems to crash on any record. A crash that is
 //!    only inferred from a gateway's 502 does not count for that, because an upstream service may be down. Such a record
 //!    uses up its retries like any other.
+//!
+//! A service with several workers keeps its port open when one of them crashes. So a broken connection is also a crash if
+//! the service was working before it. An outage behind a TCP proxy, or a bad network, breaks connections all the time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,6 +28,12 @@ const WAIT_MIN: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// A broken connection was a crash if a new one is refused within this time.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
+/// A service that has broken the connection of another record within this time is not working.
+const QUIET_MIN: Duration = Duration::from_secs(1);
+/// If the whole service has gone down, a connection has been refused after this time.
+const CHECKED_AFTER: Duration = Duration::from_millis(500);
+/// The first wait of a suspect if the port has stayed open, so that no restart was timed. It doubles with each crash.
+const WORKER_WAIT: Duration = Duration::from_secs(20);
 /// A gateway that has answered only 502 for this long has lost its service.
 const GATEWAY_DOWN_AFTER: Duration = Duration::from_millis(500);
 /// How long a suspect that hangs keeps the next one waiting.
@@ -38,14 +47,37 @@ pub(super) type Place = (PartitionId, Offset);
 
 #[derive(Default)]
 pub(super) struct Crashes {
-    /// The requests that broke in the last seconds, with the names of their keys.
-    broken: BTreeMap<Place, (Instant, String)>,
+    /// The requests that broke in the last seconds.
+    broken: BTreeMap<Place, Broken>,
+    breaks: Breaks,
     counts: BTreeMap<Place, Count>,
     running: Option<(Place, Instant)>,
     /// The first 502 since the service has last answered.
     bad_gateway_since: Option<Instant>,
     /// When the service last refused a connection.
     refused_at: Option<Instant>,
+}
+
+struct Broken {
+    at: Instant,
+    /// The name of its key.
+    key: String,
+    /// It already counts as a crash of a worker.
+    is_counted: bool,
+    /// How many requests the service had answered by then.
+    answers: u64,
+}
+
+/// Tells the crash of a worker from other reasons for broken connections.
+#[derive(Default)]
+struct Breaks {
+    /// The record whose connection broke last, and when.
+    last: Option<(Place, Instant)>,
+    /// How many requests the service has answered, and had answered at the last break.
+    answers: u64,
+    answers_before: u64,
+    /// The last time that a connection broke while the service was working.
+    crashed_at: Option<Instant>,
 }
 
 /// The crashes during the requests of one record.
@@ -56,6 +88,8 @@ struct Count {
     last_at: Instant,
     /// When the service was last seen down after that crash.
     down_until: Instant,
+    /// It was not seen down, so at most a worker has crashed.
+    is_port_open: bool,
     /// Nothing has shown yet that the service is up again.
     is_restarting: bool,
     /// The service has answered another record since.
@@ -74,9 +108,28 @@ enum Wait {
 }
 
 impl Crashes {
-    pub(super) fn broke(&mut self, record: Place, key: String, now: Instant) {
-        self.broken.retain(|_, (at, _)| now < *at + REFUSED_WITHIN);
-        self.broken.insert(record, (now, key));
+    /// The connection of a request that `started` then has broken. If that is the crash of a worker, and the record was a
+    /// suspect already, returns its crashes.
+    pub(super) fn broke(
+        &mut self,
+        record: Place,
+        key: String,
+        started: Instant,
+        now: Instant,
+    ) -> Option<u32> {
+        // A record that ends every worker at once lets no other be answered, until the suspects are sent one at a time.
+        let is_loop =
+            self.broken.get(&record).is_some_and(|it| {
+                now < it.at + REFUSED_WITHIN && it.answers == self.breaks.answers
+            }) && self.counts.get(&record).is_none_or(|it| it.crashes < CRASHES_MIN);
+        let is_counted = self.breaks.is_crash(record, started, now) || is_loop;
+        self.add_broken(record, key, is_counted, now);
+        if !is_counted {
+            return None;
+        }
+        self.counts.retain(|_, it| now < it.last_at + FORGET_AFTER);
+        let count = self.count_crash(record, now);
+        (count.crashes > CRASHES_MIN).then_some(count.crashes)
     }
 
     /// A gateway answers 502 both for a broken connection and for a refused one. Returns true for the latter.
@@ -89,7 +142,7 @@ impl Crashes {
     ) -> bool {
         let since = *self.bad_gateway_since.get_or_insert(now);
         if started <= since {
-            self.broke(record, key, now);
+            self.add_broken(record, key, false, now);
         }
         since + GATEWAY_DOWN_AFTER <= started
             && (self.broken.len() > 1 || !self.broken.contains_key(&record))
@@ -100,37 +153,26 @@ impl Crashes {
     pub(super) fn refused(&mut self, now: Instant) -> Vec<(Place, String, u32)> {
         self.refused_at = Some(now);
         self.counts.retain(|_, it| now < it.last_at + FORGET_AFTER);
-        self.broken.retain(|_, (at, _)| now < *at + REFUSED_WITHIN);
+        self.broken.retain(|_, it| now < it.at + REFUSED_WITHIN);
         for count in self.counts.values_mut().filter(|it| it.is_restarting) {
             // A request that broke after a refusal shows that the service was up in between.
-            count.is_restarting = self.broken.values().all(|(at, _)| *at <= count.down_until);
+            count.is_restarting = self.broken.values().all(|it| it.at <= count.down_until);
             if count.is_restarting {
                 count.down_until = now;
             }
         }
         let mut suspects = Vec::new();
-        for (record, (at, key)) in std::mem::take(&mut self.broken) {
-            let before = self.counts.remove(&record);
-            let before = before.as_ref();
-            let direct =
-                before.map_or(0, |it| it.direct) + u32::from(self.bad_gateway_since.is_none());
-            // Decide now: after a crash loop has been repaired, the service answers others, and its suspects leave one by one.
-            let is_singled_out = before.is_some_and(|it| it.is_passed)
-                || self.counts.values().all(|it| it.crashes < CRASHES_MIN);
-            let count = Count {
-                crashes: before.map_or(0, |it| it.crashes) + 1,
-                direct,
-                is_cause: direct >= CRASHES_MAX && is_singled_out,
-                last_at: at,
-                down_until: now,
-                is_restarting: true,
-                is_passed: false,
-                wait: Wait::NotBegun,
+        for (record, Broken { at, key, is_counted, .. }) in std::mem::take(&mut self.broken) {
+            let count = match self.counts.get_mut(&record) {
+                Some(count) if is_counted => count,
+                _ => self.count_crash(record, at),
             };
+            count.down_until = now;
+            count.is_port_open = false;
+            count.is_restarting = true;
             if count.crashes > CRASHES_MIN {
                 suspects.push((record, key, count.crashes));
             }
-            self.counts.insert(record, count);
         }
         suspects
     }
@@ -155,18 +197,18 @@ impl Crashes {
         if matches!(count.wait, Wait::Until(until) if now + CHECK_EVERY < until) {
             count.wait = Wait::Ended;
         }
-        let restart = count.down_until.saturating_duration_since(count.last_at);
-        let own = count.down_until + (restart * WAIT_FACTOR).min(WAIT_MAX);
+        if count.is_port_open && now < count.last_at + CHECKED_AFTER {
+            return Err(Failure::postpone_suspect("the connection has broken again", CHECK_EVERY));
+        }
+        let own = count.down_until + count.wait_time().min(WAIT_MAX);
         let until = self.refused_at.map_or(own, |at| own.max(at + WAIT_MIN));
         if until <= now || matches!(count.wait, Wait::Ended) {
             return Ok(());
         }
         count.wait = Wait::Until(until);
         let reason = format!(
-            "the service {} gone down {} times while it handled this record, so the record waits while other keys run; \
-             `procession admin retry KEY` sends it now",
-            if count.direct == count.crashes { "has" } else { "behind the gateway may have" },
-            count.crashes
+            "{}, so the record waits while other keys run; `procession admin retry KEY` sends it now",
+            count.describe()
         );
         Err(Failure::postpone_suspect(&reason, until - now))
     }
@@ -179,12 +221,11 @@ impl Crashes {
         is_alone: bool,
         now: Instant,
     ) -> Result<(), Failure> {
-        if is_alone && self.counts.get(&record).is_some_and(|it| it.is_cause) {
+        if let Some(count) = self.counts.get(&record).filter(|it| is_alone && it.is_cause) {
+            let failure = Failure::permanent(count.describe());
             // A redrive must send it again.
             self.counts.remove(&record);
-            return Err(Failure::permanent(format!(
-                "the service has gone down {CRASHES_MAX} times while it handled this record"
-            )));
+            return Err(failure);
         }
         if self.counts.get(&record).is_none_or(|it| it.crashes < CRASHES_MIN) {
             return Ok(());
@@ -200,6 +241,7 @@ impl Crashes {
     pub(super) fn ended(&mut self, record: Place, is_answered: bool) {
         self.running.take_if(|(running, _)| *running == record);
         if is_answered {
+            self.breaks.answers += 1;
             self.counts.remove(&record);
             self.counts.values_mut().for_each(|it| it.is_passed = true);
             self.restarted();
@@ -208,6 +250,67 @@ impl Crashes {
                 self.broken.clear();
             }
         }
+    }
+
+    fn add_broken(&mut self, record: Place, key: String, is_counted: bool, now: Instant) {
+        self.broken.retain(|_, it| now < it.at + REFUSED_WITHIN);
+        let answers = self.breaks.answers;
+        self.broken.insert(record, Broken { at: now, key, is_counted, answers });
+    }
+
+    /// Counts a crash that has broken the record's request `at` that time.
+    fn count_crash(&mut self, record: Place, at: Instant) -> &mut Count {
+        let before = self.counts.remove(&record);
+        let before = before.as_ref();
+        let direct = before.map_or(0, |it| it.direct) + u32::from(self.bad_gateway_since.is_none());
+        // Decide now: after a crash loop has been repaired, the service answers others, and its suspects leave one by one.
+        let is_singled_out = before.is_some_and(|it| it.is_passed)
+            || self.counts.values().all(|it| it.crashes < CRASHES_MIN);
+        self.counts.entry(record).or_insert(Count {
+            crashes: before.map_or(0, |it| it.crashes) + 1,
+            direct,
+            is_cause: direct >= CRASHES_MAX && is_singled_out,
+            last_at: at,
+            down_until: at,
+            is_port_open: true,
+            is_restarting: false,
+            is_passed: false,
+            wait: Wait::NotBegun,
+        })
+    }
+}
+
+impl Breaks {
+    /// Whether a request that has broken `now` was running when a working service broke its first connection.
+    fn is_crash(&mut self, record: Place, started: Instant, now: Instant) -> bool {
+        let last = self.last.replace((record, now));
+        let was_quiet = last.is_none_or(|(other, at)| other == record || at + QUIET_MIN <= now);
+        let has_answered = std::mem::replace(&mut self.answers_before, self.answers) < self.answers;
+        if has_answered && was_quiet {
+            self.crashed_at = Some(now);
+        }
+        self.crashed_at.is_some_and(|at| started <= at && now < at + QUIET_MIN)
+    }
+}
+
+impl Count {
+    fn wait_time(&self) -> Duration {
+        if self.is_port_open {
+            let doublings = self.crashes.saturating_sub(CRASHES_MIN + 1);
+            return WORKER_WAIT * 2_u32.saturating_pow(doublings);
+        }
+        self.down_until.saturating_duration_since(self.last_at) * WAIT_FACTOR
+    }
+
+    fn describe(&self) -> String {
+        let event = if self.is_port_open {
+            "has dropped the connection, or lost a worker,"
+        } else if self.direct == self.crashes {
+            "has gone down"
+        } else {
+            "behind the gateway may have gone down"
+        };
+        format!("the service {event} {} times while it handled this record", self.crashes)
     }
 }
 
@@ -225,7 +328,7 @@ mod tests {
 
     fn crash(crashes: &mut Crashes, records: u64, times: u32, now: Instant) {
         for _ in 0..times {
-            (0..records).for_each(|it| crashes.broke(record(it), String::new(), now));
+            (0..records).for_each(|it| _ = crashes.broke(record(it), String::new(), now, now));
             crashes.refused(now);
         }
     }
@@ -259,6 +362,18 @@ mod tests {
         assert!(!fails(&mut crashes, 0, now));
         crash(&mut crashes, 1, 1, now);
         assert!(fails(&mut crashes, 0, now));
+    }
+
+    #[test]
+    fn a_broken_connection_and_the_refusal_after_it_are_one_crash() {
+        let (mut crashes, start) = (Crashes::default(), Instant::now());
+        for now in [0, 10, 20].map(|it| start + it * SECOND) {
+            crashes.ended(record(9), true);
+            crash(&mut crashes, 1, 1, now);
+            crashes.refused(now + 2 * SECOND);
+        }
+        assert_eq!(crashes.counts[&record(0)].crashes, 3);
+        assert_eq!(wait(&mut crashes, start + 22 * SECOND), Some(40));
     }
 
     #[test]
@@ -300,7 +415,7 @@ mod tests {
         let (mut crashes, start) = (Crashes::default(), Instant::now());
         crash(&mut crashes, 1, 3, start);
         crashes.refused(start + 5 * SECOND);
-        crashes.broke(record(1), String::new(), start + 10 * SECOND);
+        crashes.broke(record(1), String::new(), start, start + 10 * SECOND);
         crashes.refused(start + 10 * SECOND);
         crashes.refused(start + 50 * SECOND);
         assert_eq!(wait(&mut crashes, start + 55 * SECOND), Some(50));

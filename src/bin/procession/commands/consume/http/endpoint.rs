@@ -187,7 +187,7 @@ impl Endpoint {
             self.service.report_suspects();
         }
         match answer {
-            Ok(answer) => answer.map_err(|error| self.failure_of(&*error, turn)),
+            Ok(answer) => answer.map_err(|error| self.failure_of(&*error, turn, started)),
             Err(limit) => Err(Failure::transient(format!(
                 "{} did not answer within the timeout of {limit:?}; if it needs more time, raise `turn_timeout` or --timeout",
                 self.url
@@ -316,7 +316,12 @@ impl Endpoint {
         }
     }
 
-    fn failure_of(&self, error: &(dyn StdError + 'static), turn: &Turn) -> Failure {
+    fn failure_of(
+        &self,
+        error: &(dyn StdError + 'static),
+        turn: &Turn,
+        started: Instant,
+    ) -> Failure {
         let (url, cause) = (&self.url, root_cause(error));
         let kind = cause.downcast_ref().map(io::Error::kind);
         if error.is::<ConnectError>() {
@@ -336,8 +341,7 @@ impl Endpoint {
             return failure.timed_out();
         }
         let (record, key) = ((turn.partition(), turn.offset()), names::of_group(turn.group()));
-        self.service.crashes().broke(record, key, Instant::now());
-        self.service.check_connection();
+        self.service.broke(record, &key, started);
         failure
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use procession::Handle;
 
 use super::connector::{Connector, root_cause};
-use super::crashes::Crashes;
+use super::crashes::{Crashes, Place};
 use super::throttle::Throttle;
 use super::url::Url;
 use crate::output::{info, note};
@@ -54,9 +54,22 @@ impl Service {
         }
     }
 
-    /// Connects at once to find out whether a broken connection was a crash. By the next request, the service may have
-    /// restarted.
-    pub(super) fn check_connection(self: &Arc<Self>) {
+    /// The connection of a request that `started` then has broken.
+    pub(super) fn broke(self: &Arc<Self>, record: Place, key: &str, started: Instant) {
+        let crashes = self.crashes().broke(record, key.to_owned(), started, Instant::now());
+        if let Some(crashes) = crashes {
+            let (id, offset) = record;
+            note(&format!(
+                "key {key}, offset {}:{offset}: the service has dropped the connection {crashes} times while it handled \
+                 this record, which may crash it",
+                id.partition
+            ));
+        }
+        self.check_connection();
+    }
+
+    /// Connects at once to find out whether the whole service has gone down. By the next request, it may have restarted.
+    fn check_connection(self: &Arc<Self>) {
         if self.is_checking.swap(true, SeqCst) {
             return;
         }
