@@ -61,7 +61,9 @@ const EVICTED: u32 = 16;
 const RETRY: u32 = 32;
 /// It was evicted while it waited for its tenant.
 const QUEUED: u32 = 64;
-const ATTEMPT: u32 = 128;
+/// Its handler has failed, which may not have counted as an attempt. It must be the highest flag.
+const FAILED: u32 = 128;
+const ATTEMPT: u32 = 256;
 
 impl Entries {
     /// Puts a record into `slot`, moving its body out of `stored`; without it if `keep` is false.
@@ -323,6 +325,15 @@ impl Entry {
         self.flags = self.flags & !QUEUED | RETRY;
     }
 
+    /// Also true after a failure that was blamed on an outage.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.flags >= FAILED
+    }
+
+    pub(super) const fn set_failed(&mut self) {
+        self.flags |= FAILED;
+    }
+
     pub(super) const fn is_queued(&self) -> bool {
         self.flags & QUEUED != 0
     }
@@ -340,7 +351,7 @@ impl Entry {
         self.flags = attempts * ATTEMPT + self.flags % ATTEMPT;
     }
 
-    /// Counts an attempt, saturating at about 33 million.
+    /// Counts an attempt, saturating at about 16 million.
     pub(super) const fn count_attempt(&mut self) {
         if self.flags < u32::MAX - ATTEMPT {
             self.flags += ATTEMPT;

@@ -54,6 +54,12 @@ impl ReadAhead {
         };
     }
 
+    /// A turn has left a record unfinished. It counts as slow, because its retries would keep enough records ready, and
+    /// the records that are not read yet would wait for all of them.
+    pub(super) const fn turn_set_back(&mut self) {
+        self.score = self.score.saturating_sub(SLOW_WEIGHT);
+    }
+
     /// Whether reading can wait, if `ready` of the `held` records can run.
     #[inline]
     pub(super) const fn is_enough(&self, ready: u64, held: Budget) -> bool {
