@@ -19,7 +19,7 @@ use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
 use crate::cluster::{
     CONNECT_EARLY_WITHIN, Clients, Isolation, MetadataClient, count_partitions, create, describe,
-    identify, log_uuid,
+    identify, log_uuid, not_shown_yet,
 };
 use crate::config::{KafkaOptions, check_pattern, check_topic};
 use crate::native::{Consumer, TopicId, connect_early};
@@ -165,6 +165,8 @@ fn open_topic(
     let partitions = count_partitions(&metadata_client, &options.topic, deadline, is_new)
         .map_err(|error| with_grants(error, &options))?;
     check_multiple(&options, partitions.get(), &operation)?;
+    // The wait for a new topic may have used up the time.
+    let deadline = if is_new { Instant::now() + options.connect_within } else { deadline };
     let described = describe(&metadata_client, &options.topic, deadline);
     let topic_bytes = match &described {
         Ok(topic) => topic.batch_bytes_max(),
@@ -191,7 +193,10 @@ fn open_topic(
     let cleanup = described.map(|topic| topic.cleanup_policy());
     let ask = || {
         let ids = identify(&metadata_client, &[&options.topic], deadline);
-        ids.map(|ids| ids[0]).map_err(|code| from_code(operation.clone(), code))
+        ids.map(|ids| ids[0]).map_err(|code| match code {
+            Code::UnknownTopicOrPartition if is_new => not_shown_yet(operation.clone()),
+            code => from_code(operation.clone(), code),
+        })
     };
     let mut id = ask()?;
     // A connection keeps the protocol versions that it began with, also if the topics have gained ids since.

@@ -109,7 +109,12 @@ pub(crate) fn count_partitions(
         match (count.err(), count.ok().and_then(NonZeroU32::new)) {
             (None, Some(count)) => return Ok(count),
             (Some(Code::LeaderNotAvailable | Code::UnknownTopicOrPartition), _) | (None, None)
-                if just_created && sleep_before_retry(deadline) => {}
+                if just_created =>
+            {
+                if !sleep_before_retry(deadline) {
+                    return Err(not_shown_yet(operation));
+                }
+            }
             (Some(code), _) => {
                 let error = Error::new(kind_of(code), operation);
                 return Err(match kind_of(code) {
@@ -123,6 +128,13 @@ pub(crate) fn count_partitions(
             (None, None) => return Err(Error::new(ErrorKind::NotFound, operation)),
         }
     }
+}
+
+/// The error for a topic that the controller has created, and that a broker does not know yet.
+pub(crate) fn not_shown_yet(operation: String) -> Error {
+    Error::new(ErrorKind::Unavailable, operation).with_hint(
+        "the topic has been created, but a broker does not show it yet; try again, or raise `connect_within`",
+    )
 }
 
 /// The current ids of these topics, in order; `None` before Kafka 2.8. Retries until all are known,

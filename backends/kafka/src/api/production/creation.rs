@@ -13,7 +13,8 @@ use crate::config::KafkaOptions;
 use crate::support::errors::{code_of, error};
 
 pub(super) struct Created {
-    pub(super) log: KafkaLog,
+    /// An error is retryable: the topic exists, so nobody needs to create it.
+    pub(super) log: Result<KafkaLog, Error>,
     /// What the brokers have accepted. `None` if another replica was first.
     pub(super) properties: Option<Properties>,
 }
@@ -40,7 +41,10 @@ pub(super) fn create_topic(options: KafkaOptions, needs: &Needs) -> Result<Creat
         }
     }
     let properties = outcome?;
-    Ok(Created { log: open_new(options, &clients)?, properties })
+    match open_new(options, &clients) {
+        Err(error) if !error.is_retryable() => Err(error),
+        log => Ok(Created { log, properties }),
+    }
 }
 
 /// Whether the brokers may accept the topic with other properties.

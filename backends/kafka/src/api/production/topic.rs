@@ -118,13 +118,14 @@ impl Topic<'_> {
         let needs = self.needs.clone();
         match spawn_blocking("create a topic", move || create_topic(options, &needs)).await {
             Ok(Created { log, properties: Some(properties) }) => {
+                let log = log?;
                 setup.add_created(self.role, name, past);
                 self.note_adaptations(&log, &properties, setup);
                 Ok(Some(log))
             }
             Ok(Created { log, properties: None }) => {
                 setup.add(self.role, name);
-                Ok(Some(log))
+                log.map(Some)
             }
             Err(error) => {
                 setup.add(self.role, name);
