@@ -57,7 +57,7 @@ pub(crate) struct TransactionFailure {
     pub(crate) code: Code,
     reason: String,
     /// The commit was requested, so it may have taken effect.
-    is_in_doubt: bool,
+    pub(crate) is_in_doubt: bool,
     /// The outputs that can never be written, by their source partition and index.
     refused: Vec<(PartitionId, usize, Error)>,
 }

@@ -21,6 +21,8 @@ pub(crate) struct Contact {
     pub(crate) renewed: Duration,
     /// The member has sent a `JoinGroup`, and no `SyncGroup` was answered since. It sends no heartbeat meanwhile.
     pub(crate) is_joining: bool,
+    /// When the `SyncGroup` that awaits its response was sent.
+    pub(crate) syncing_since: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +63,7 @@ impl Heartbeats {
         if JOINS.contains(&api_key) {
             let mut state = lock(&self.0);
             state.contact.is_joining = true;
+            state.contact.syncing_since = (api_key == Api::SyncGroup as i16).then_some(now);
             state.join_socket = socket();
         } else if api_key == CONSUMER_GROUP_HEARTBEAT
             && lock(&self.0).needs_full_heartbeat
@@ -88,6 +91,7 @@ impl Heartbeats {
             let mut state = lock(&self.0);
             // After a broken connection, librdkafka joins again.
             state.contact.is_joining &= !is_answered || api_key != Api::SyncGroup as i16;
+            state.contact.syncing_since = None;
             state.join_socket = None;
         }
         if RENEWALS.contains(&api_key) {
@@ -165,12 +169,15 @@ mod tests {
         heartbeats.sent(Api::Heartbeat as i16, || None, S(1));
         heartbeats.sent(Api::JoinGroup as i16, || None, S(2));
         heartbeats.ended(Api::Heartbeat as i16, ANSWERED);
-        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
+        let joining = Contact { renewed: S(1), is_joining: true, syncing_since: None };
+        assert_eq!(heartbeats.contact(), joining);
         heartbeats.ended(Api::JoinGroup as i16, BROKEN);
         exchange(&heartbeats, Api::JoinGroup as i16, 3, true);
         exchange(&heartbeats, Api::SyncGroup as i16, 4, false);
-        assert_eq!(heartbeats.contact(), Contact { renewed: S(1), is_joining: true });
-        exchange(&heartbeats, Api::SyncGroup as i16, 5, true);
-        assert_eq!(heartbeats.contact(), Contact { renewed: S(5), is_joining: false });
+        assert_eq!(heartbeats.contact(), joining);
+        heartbeats.sent(Api::SyncGroup as i16, || None, S(5));
+        assert_eq!(heartbeats.contact().syncing_since, Some(S(5)));
+        heartbeats.ended(Api::SyncGroup as i16, ANSWERED);
+        assert_eq!(heartbeats.contact(), Contact { renewed: S(5), ..Contact::default() });
     }
 }

@@ -34,7 +34,7 @@ use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
 use crate::support::lock;
-use crate::support::wording::{CHANGED_ID, HEARTBEAT_FAILED, NO_CONSUMER_PROTOCOL};
+use crate::support::wording::{CHANGED_ID, HEARTBEAT_FAILED, NO_CONSUMER_PROTOCOL, REQUEST_FAILED};
 
 /// How often leaving checks the member id. No event says that it was cleared.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(10);
@@ -103,7 +103,7 @@ impl GroupClient {
         let (mut config, rebootstrap) = Rebootstrap::enable(config);
         // `on_log` needs these lines. `topic` has its line too, but also a dozen for each partition that starts or
         // stops, and queuing each of them takes time in proportion to those before it.
-        config.debug("metadata,consumer");
+        config.debug("metadata,consumer,broker");
         if config.get("group.protocol") == Some("consumer") {
             config.debug("cgrp");
         }
@@ -527,7 +527,7 @@ unsafe extern "C" fn on_log(
             if let Some(topic) = recreated_in(line) {
                 context.recreated.get_or_init(|| topic.to_owned());
             }
-            if line.contains(HEARTBEAT_FAILED) {
+            if is_failed_heartbeat(line) {
                 context.responses.heartbeats.failed();
             }
             if line.ends_with(NO_CONSUMER_PROTOCOL) {
@@ -541,6 +541,13 @@ unsafe extern "C" fn on_log(
         }
         logged(client, level, facility, line);
     }
+}
+
+/// Between them, the two lines cover every refusal that does not end the membership, except the classic protocols'
+/// `REBALANCE_IN_PROGRESS`, which renews the session.
+fn is_failed_heartbeat(line: &str) -> bool {
+    line.contains(HEARTBEAT_FAILED)
+        || line.split_once(REQUEST_FAILED).is_some_and(|(api, _)| api.ends_with("Heartbeat"))
 }
 
 /// The topic in "Topic NAME changed id from OLD to NEW", unless either id is the zero that means unknown.

@@ -32,6 +32,8 @@ pub(crate) const TIME_IN_STATE: &str = " (after ";
 pub(crate) const CHANGED_ID: &str = " changed id from ";
 /// Part of the debug line about a heartbeat that a broker has refused or not answered, under any protocol.
 pub(crate) const HEARTBEAT_FAILED: &str = "Heartbeat failed due to";
+/// Follows the name of a request in the debug line about an error that has no line of its own.
+pub(crate) const REQUEST_FAILED: &str = "Request failed: ";
 /// The end of the debug line about a coordinator that lacks KIP-848. The tests in `groups` check it.
 pub(crate) const NO_CONSUMER_PROTOCOL: &str =
     "ConsumerGroupHeartbeatRequest not supported by broker";
@@ -75,6 +77,7 @@ mod tests {
             ["Topic %s", CHANGED_ID, "%s to %s"],
             ["", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
             ["ConsumerGroup", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
+            ["%s", REQUEST_FAILED, "%s: actions %s"],
             [SOURCE_FIELD, "\"%s\", ", STATE_FIELD],
             [STATE_FIELD, "\"%s\", ", STATE_AGE_FIELD],
         ];

@@ -13,6 +13,7 @@ use procession_core::{
     Progress, Record, Turn,
 };
 use procession_kafka::KafkaLog;
+use procession_memory::MemoryStore;
 
 use crate::support::{Admin, Cluster, Member, PATIENCE, Site, Step, sleep};
 
@@ -145,4 +146,29 @@ fn a_new_store_continues_from_copied_progress_and_is_refused_without_it() {
     assert_eq!(run(subscribe().store(database.clone())), Err(ErrorKind::Mismatch));
     assert_eq!(block_on(log.offsets(&*site.subscription).copy_to(database.clone())).unwrap(), 1);
     assert_eq!(run(subscribe().store(database)), Ok(7));
+}
+
+/// The member commits to its group to find out whether the coordinator can write.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_with_its_own_store_leaves_the_progress_in_its_group_as_it_is() {
+    let site = Site::new(&crate::support::broker(), "beside", 1);
+    let fill = |records| site.append(0, (0..records).map(|n: u32| Record::new("a", n.to_string())));
+    let start = |store: MemoryStore| site.run(site.builder("own").store(store), |_| async {});
+    fill(10);
+    let member = start(MemoryStore::new());
+    site.wait_for_commits(1, 10);
+    member.leave();
+    assert_eq!(site.finish("plain"), 10, "those offsets are no progress");
+
+    let store = MemoryStore::new();
+    block_on(site.log().offsets(&*site.subscription).copy_to(store.clone())).unwrap();
+    let before = site.committed(1);
+    fill(5);
+    let member = start(store);
+    site.events.wait_for(15);
+    // Time for several repeats.
+    block_on(sleep(Duration::from_secs(2)));
+    member.leave();
+    assert_eq!(site.committed(1), before);
 }

@@ -34,7 +34,7 @@ pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
 pub(crate) use logs::{collect_logs, take_logs};
 pub(crate) use meter::{Meter, Traffic};
-pub(crate) use proxy::proxy;
+pub(crate) use proxy::{Request, proxy};
 pub(crate) use site::{Events, Member, PATIENCE, Place, Site, Step, progress_in, sleep};
 
 /// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.

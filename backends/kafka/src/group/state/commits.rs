@@ -38,6 +38,9 @@ pub(crate) const MISSING_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct CommitTracker {
     /// The epoch and topic id of each claimed partition.
     owned: HashMap<PartitionId, (Epoch, Option<TopicId>)>,
+    /// The last progress of each claimed partition that is known to be stored. A transaction whose outcome is unknown
+    /// removes it: repeating it could undo that transaction, and so repeat its outputs.
+    stored: HashMap<PartitionId, Progress>,
     /// Progress that was not committed when its partition was lost.
     uncommitted: HashMap<PartitionId, UncommittedProgress>,
     /// Claims that wait to be sent, and when each is due.
@@ -104,6 +107,10 @@ impl CommitTracker {
     /// Whether progress is stored in Kafka, and not in a user's store.
     pub(crate) const fn is_used(&self) -> bool {
         self.is_used
+    }
+
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.owned.is_empty()
     }
 
     /// Remembers the progress of a lost partition. After a broker outage, the partition may be
@@ -251,6 +258,18 @@ impl CommitTracker {
         Some((id, self.entries(id)?.iter().filter(is_current).cloned().collect()))
     }
 
+    /// A commit that changes nothing. `id` varies the partition, because the topic of one may have been deleted.
+    pub(crate) fn stored_entry(&self, id: usize) -> Option<CommitEntry> {
+        let (partition, progress) = self.stored.iter().nth(id % self.stored.len().max(1))?;
+        let (epoch, topic) = *self.owned.get(partition)?;
+        Some((*partition, progress.next, CommitMetadata::new(epoch, progress.clone(), topic)))
+    }
+
+    /// Whether request `id` has neither timed out nor lost all its partitions.
+    pub(crate) fn awaits(&self, id: usize) -> bool {
+        self.in_flight.contains_key(&id)
+    }
+
     fn entries(&self, id: usize) -> Option<&[CommitEntry]> {
         match &self.in_flight.get(&id)?.kind {
             RequestKind::Progress(pending) => Some(&pending.entries),
@@ -271,8 +290,13 @@ impl CommitTracker {
     }
 
     fn send(&mut self, kind: RequestKind, now: Instant) -> usize {
+        let id = self.next_id();
+        self.in_flight.insert(id, InFlight { since: now, kind });
+        id
+    }
+
+    pub(crate) const fn next_id(&mut self) -> usize {
         self.ids += 1;
-        self.in_flight.insert(self.ids, InFlight { since: now, kind });
         self.ids
     }
 
@@ -303,6 +327,7 @@ impl CommitTracker {
                         Ok(()) => {
                             self.missing_since = None;
                             self.owned.insert(request.partition, (epoch, topic));
+                            self.stored.insert(request.partition, progress.clone());
                             self.uncommitted.remove(&request.partition);
                             // The caller may have been cancelled.
                             let _ = request.reply.send(Ok(Some((epoch, progress))));
@@ -325,6 +350,12 @@ impl CommitTracker {
                 }
             }
             Some(RequestKind::Progress(mut pending)) => {
+                for (partition, _, metadata) in std::mem::take(&mut pending.entries) {
+                    let epoch = self.owned.get(&partition).map(|(epoch, _)| *epoch);
+                    if epoch == metadata.epoch && result_of(partition).is_ok() {
+                        self.stored.extend(metadata.progress.map(|stored| (partition, stored)));
+                    }
+                }
                 pending.fill(|claim| match result_of(claim.partition) {
                     Ok(()) => {
                         self.missing_since = None;
@@ -350,11 +381,19 @@ impl CommitTracker {
         let is_retryable = self.is_retryable(failure.code, now);
         match self.in_flight.remove(&id).map(|in_flight| in_flight.kind) {
             Some(RequestKind::Progress(mut pending)) => {
+                if failure.is_in_doubt {
+                    for (partition, ..) in &pending.entries {
+                        self.stored.remove(partition);
+                    }
+                }
                 pending.fill(|claim| failure.result(claim.partition, is_retryable));
                 pending.finish();
             }
             Some(RequestKind::EpochCommit(claims)) => {
                 for PendingClaim { request, .. } in claims {
+                    if failure.is_in_doubt {
+                        self.stored.remove(&request.partition);
+                    }
                     let error = failure.error(is_retryable);
                     match is_retryable {
                         true => self.claim_again(request, error, now),
@@ -368,7 +407,10 @@ impl CommitTracker {
 
     /// Fails all claims and commits of lost partitions: their responses can no longer be trusted.
     pub(crate) fn lost(&mut self, partitions: &[PartitionId]) {
-        self.owned.retain(|partition, _| !partitions.contains(partition));
+        for partition in partitions {
+            self.owned.remove(partition);
+            self.stored.remove(partition);
+        }
         let mut claims: Vec<ClaimRequest> = self
             .claims
             .extract_if(.., |(_, request)| partitions.contains(&request.partition))

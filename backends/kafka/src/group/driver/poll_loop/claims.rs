@@ -160,24 +160,45 @@ impl PollLoop {
     }
 
     fn send(&mut self, id: usize, entries: Vec<CommitEntry>) {
-        // Another member may own the partitions now. The broker would not refuse the commit: it
-        // checks only the generation, and librdkafka sends the current one.
+        if self.writes.is_repeating() {
+            self.held.retain(|(held, _)| self.tracker.awaits(*held));
+            self.held.push((id, entries));
+        } else if let Err(code) = self.try_send(id, entries) {
+            self.commit_failed(id, code);
+        }
+    }
+
+    pub(super) fn try_send(&mut self, id: usize, entries: Vec<CommitEntry>) -> Result<(), Code> {
         let member = self.client.member_info();
-        if self.assignment.is_lost(&member) {
-            return self.commit_failed(id, Code::AssignmentLost);
-        }
-        if let Some(code) = self.stale_epoch.refusal(self.client.contact().renewed) {
-            return self.commit_failed(id, code);
-        }
+        self.may_commit(&member)?;
         let entries = self.still_owned(&member, entries);
         if entries.is_empty() {
-            return;
+            return Ok(());
         }
         let list = self.encode(entries);
-        match self.client.commit(&list, id, &waker_ref(&self.mailbox)) {
-            Ok(()) => self.unanswered.sent(id, member),
-            Err(code) => self.commit_failed(id, code),
+        self.commit_list(id, member, &list)
+    }
+
+    pub(super) fn may_commit(&self, member: &MemberInfo) -> Result<(), Code> {
+        // Another member may own the partitions now. The broker would not refuse the commit: it
+        // checks only the generation, and librdkafka sends the current one.
+        if self.assignment.is_lost(member) {
+            return Err(Code::AssignmentLost);
         }
+        self.stale_epoch.refusal(self.client.contact().renewed).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn commit_list(
+        &mut self,
+        id: usize,
+        member: MemberInfo,
+        list: &TopicPartitionList,
+    ) -> Result<(), Code> {
+        let now = clock::now();
+        self.client.commit(list, id, &waker_ref(&self.mailbox))?;
+        self.unanswered.sent(id, member);
+        self.writes.sent(id, now);
+        Ok(())
     }
 
     /// The tracker has replied for the others, when their partitions were lost.
@@ -239,9 +260,17 @@ impl PollLoop {
             .iter()
             .filter_map(|(at, reply)| Some((self.partition(at)?, result.and(*reply))))
             .collect();
-        if answers.values().any(Result::is_ok) {
-            self.lease.committed(id, clock::now());
+        let (is_stored, now) = (answers.values().any(Result::is_ok), clock::now());
+        if is_stored {
+            self.lease.committed(id, now);
         }
+        // Kafka stores the commits of a member that its group waits for. With a broker that refuses them, only
+        // heartbeats can count during a drain.
+        let is_excused = result == Err(Code::RebalanceInProgress)
+            && self.handoff.is_some()
+            && !self.client.contact().is_joining;
+        let is_repeat =
+            self.writes.answered(id, is_stored || is_excused, self.expiry.session(), now);
         // Unlike Kafka, librdkafka's mock cluster accepts only the current leader's epoch.
         if answers.values().any(|answer| *answer == Err(Code::FencedLeaderEpoch)) {
             self.commits_leader_epochs = false;
@@ -249,6 +278,14 @@ impl PollLoop {
         // Negative codes are librdkafka's own.
         if !result.is_err_and(|code| (code as i32) < 0) {
             self.connectivity.responded();
+        }
+        if is_repeat {
+            for (id, entries) in std::mem::take(&mut self.held) {
+                if self.tracker.awaits(id) {
+                    self.send(id, entries);
+                }
+            }
+            return;
         }
         if result.is_err_and(|code| self.postpone(id, code)) {
             return;

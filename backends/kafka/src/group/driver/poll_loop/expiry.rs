@@ -25,7 +25,11 @@ impl PollLoop {
     /// Returns the event for the consumer if the turns must be cancelled now.
     pub(super) fn tick_expiry(&mut self) -> Option<Event> {
         let (has_partitions, now) = (!self.assignment.owned().is_empty(), clock::now());
-        match self.expiry.tick(self.client.contact(), has_partitions, now)? {
+        let contact = self.client.contact();
+        let written_until = self.writes.tick(contact, self.expiry.session(), now);
+        let has_claims = self.has_claims();
+        self.expiry.set_written_until(if has_claims { written_until } else { Duration::MAX });
+        match self.expiry.tick(contact, has_partitions, now)? {
             ExpiryChange::Answered => {
                 // The answer may have been that the member is evicted.
                 self.lease.suspend(now, self.tracker.last_sent());
@@ -37,8 +41,8 @@ impl PollLoop {
                     Protocol::Cooperative | Protocol::Eager => "`session.timeout.ms`".to_owned(),
                 };
                 Some(Event::Expiring(format!(
-                    "the group coordinator has not renewed this member's session of {:?}; to let turns outlast \
-                     a longer outage, raise {setting}",
+                    "the group coordinator has not renewed this member's session of {:?}, or cannot store its \
+                     commits; to let turns outlast a longer outage, raise {setting}",
                     self.expiry.session().timeout
                 )))
             }

@@ -22,7 +22,7 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The thread ends after this is dropped.
 pub(super) struct Transactions {
-    /// Bounded: the consumer has one commit in flight, and claims wait until all have ended.
+    /// Bounded: the consumer has one commit in flight, and claims and repeats wait until all have ended.
     queue: Sender<(usize, Transaction)>,
     in_flight: usize,
 }
@@ -66,7 +66,10 @@ impl PollLoop {
         let transaction = Transaction { offsets: self.encode(entries), group, outputs };
         let Some(transactions) = &mut self.transactions else { return };
         match transactions.queue.send((id, transaction)) {
-            Ok(()) => transactions.in_flight += 1,
+            Ok(()) => {
+                transactions.in_flight += 1;
+                self.writes.sent(id, clock::now());
+            }
             Err(_) => self.abort(id, Code::Fail),
         }
     }
@@ -78,12 +81,15 @@ impl PollLoop {
 
     pub(super) fn on_transacted(&mut self, id: usize, result: Result<(), TransactionFailure>) {
         self.transactions.iter_mut().for_each(|it| it.in_flight -= 1);
+        let now = clock::now();
+        if result.is_ok() {
+            self.lease.committed(id, now);
+            self.connectivity.responded();
+        }
+        let is_repeat = self.writes.answered(id, result.is_ok(), self.expiry.session(), now);
         match result {
-            Ok(()) => {
-                self.lease.committed(id, clock::now());
-                self.connectivity.responded();
-                self.tracker.on_response(id, |_| Ok(()), Instant::now());
-            }
+            _ if is_repeat => {}
+            Ok(()) => self.tracker.on_response(id, |_| Ok(()), Instant::now()),
             Err(failure) => self.tracker.on_failed_transaction(id, &failure, Instant::now()),
         }
     }
