@@ -3,6 +3,7 @@
 import itertools
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
@@ -11,6 +12,7 @@ from harness.effects import permit_events
 from harness.histories import last_owners, merge, ordercheck
 from harness.processes import wait_until
 from harness.proxy import Proxy
+from harness.zones import MAIN, REMOTE, Zones
 
 # The cuts in a run of the permit events.
 KILLS = 20
@@ -98,6 +100,67 @@ def test_the_session_of_the_consumer_protocol_is_that_of_the_group(run, scope, f
     cut_off(group, cut, start_turns(group, cut, KAFKA_TURN_S), fault, scope)
 
 
+@cases("kind", ["cooperative", "consumer"])
+def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
+    """That broker still accepts the member's heartbeats. Each case is a group with a session of 10 s.
+
+    Under the cooperative protocol, one member waits in a JoinGroup for a drain in the other zone.
+    """
+    zones = run.kafka = Zones(run)
+    store = f"{run.postgres.new_database()}?log=store"
+    run.cli("create", store)
+    options = {
+        "idle": [],
+        "own store": [f"--store-of={store}"],
+        "exactly once": [f"--exactly-once-to={zones.log(zones.new_replicated_topic(1))}"],
+        "draining": [],
+    } | ({"joining": []} if kind == "cooperative" else {})
+    groups = {case: new_group(run, kind) for case in options}
+    cuts, turns = {}, {}
+    for case, group in groups.items():
+        group.set_session(10_000, 1_000)
+        group.options = options[case]
+        # The first member drains in a rebalance.
+        first, second = two_members(group, "rust", "idle")
+        cuts[case] = (first, second) if case == "draining" else (second, first)
+        turns[case] = start_turns(group, cuts[case][0], 600)
+        if case == "joining":
+            start_turns(group, first, 600)
+            start_rebalance(group, wait_s=2)
+            assert second.proxy.is_joining()
+        elif case == "draining":
+            group.start("c", "rust", None)
+            wait_until(lambda name=group.name: zones.describe_group(name).members == 3, "a third member", poll_s=0.5)
+    # Nothing is left to commit, and the turns have lasted for more than a session.
+    time.sleep(12)
+    assert [case for case in groups if any(turn.dropped for turn in groups[case].turns())] == []
+
+    zones.link.cut("hang")
+    cut_at = time.monotonic()
+    for remote, main in cuts.values():
+        remote.proxy.cut("close", port=zones.ports[MAIN])
+        main.proxy.cut("close", port=zones.ports[REMOTE])
+
+    def moved_at(case):
+        remote = cuts[case][0]
+        repeats = [it for it in groups[case].turns() if it.begun > cut_at and it.member is not remote.member]
+        return next((it.begun for it in repeats if it.record["key"] in remote.keys), None)
+
+    wait_until(lambda: all(map(moved_at, groups)), "the keys on another member", poll_s=0.5)
+    cancelled_at = {case: max(turn.dropped or float("inf") for turn in turns[case]) for case in groups}
+    for case in groups:
+        print(f"{case}: cancelled_s={cancelled_at[case] - cut_at:.1f} moved_s={moved_at(case) - cut_at:.1f}")
+    assert [case for case in groups if cancelled_at[case] > moved_at(case)] == [], "these turns overlap"
+    # A cluster can replace a broker sooner than this one does.
+    assert [case for case in groups if cancelled_at[case] > cut_at + 10] in ([], ["joining"])
+
+    for proxy in [zones.link, *(it.proxy for pair in cuts.values() for it in pair)]:
+        proxy.restore()
+    with ThreadPoolExecutor(len(groups)) as pool:
+        outcomes = dict(zip(groups, pool.map(Group.finish, groups.values()), strict=True))
+    assert {case: (it.overlaps, it.overtakes) for case, it in outcomes.items()} == dict.fromkeys(groups, (0, 0))
+
+
 @cases(
     "kind,handler",
     ["postgres", *KAFKA],
@@ -128,7 +191,7 @@ def test_the_permit_events_keep_their_order_through_cuts(run, rng, kills, built,
     Each cut lasts until a partition has moved. The next follows at once, and so often during a rebalance.
     """
     group, events = Group(run, kind), permit_events()
-    group.turn_max_s = None
+    group.turn_max_s, group.hands_over = None, False
     slow_s = 2 * (6 if group.is_kafka else POSTGRES_LEASE_S)
     if group.is_kafka:
         group.set_session(6_000, 500)
@@ -244,8 +307,12 @@ class Cuttable:
 
 
 def new_group(run, kind, **options):
-    """It has three partitions and the server's default lease or session. Only on Kafka is the timeout longer."""
+    """It has three partitions and the server's default lease or session. Only on Kafka is the timeout longer.
+
+    It has no handover, so a rebalance waits for slow turns.
+    """
     group = Group(run, kind, partitions=3, **options)
+    group.hands_over = False
     group.use_default_session()
     if not group.is_kafka:
         group.turn_max_s = None
@@ -286,7 +353,7 @@ def start_turns(group, owner, work_s):
     return turns()
 
 
-def start_rebalance(group):
+def start_rebalance(group, wait_s=HEARTBEAT_S):
     """Returns when all members know of a rebalance, which waits for the slow turns of the first member."""
 
     def state():
@@ -299,7 +366,7 @@ def start_rebalance(group):
         wait_until(lambda: state().is_stable, "a stable group", poll_s=0.5)
         group.start("d", "rust", None)
         wait_until(lambda: state().members == 4, "a fourth member", poll_s=0.5)
-    time.sleep(HEARTBEAT_S)
+    time.sleep(wait_s)
     assert not state().is_stable
 
 

@@ -20,7 +20,7 @@ mod unix {
     use clap::{Parser, ValueEnum};
     use futures::TryStreamExt;
     use procession::{
-        AnyLog, BoxError, Bulk, Consumer, Delivery, KafkaOptions, Protocol, Tokio, Turn,
+        AnyLog, BoxError, Bulk, Consumer, Delivery, KafkaOptions, Output, Protocol, Tokio, Turn,
     };
     use procession_ordercheck::Recorder;
     use rustix::time::{ClockId, clock_gettime};
@@ -46,9 +46,17 @@ mod unix {
         interface: Interface,
         #[arg(long)]
         hand_over_after_ms: Option<u64>,
+        #[arg(long, conflicts_with = "hand_over_after_ms")]
+        no_handover: bool,
         /// Both the timeout of a turn and the limit of a drain
         #[arg(long)]
         turn_max_s: Option<u64>,
+        /// A log whose store keeps the progress, in place of the source's
+        #[arg(long)]
+        store_of: Option<String>,
+        /// An output log, which makes the consumer `exactly_once`. Nothing is emitted
+        #[arg(long)]
+        exactly_once_to: Option<String>,
         /// A librdkafka property, as in the CLI
         #[arg(short = 'X', value_name = "NAME=VALUE")]
         properties: Vec<String>,
@@ -109,6 +117,15 @@ mod unix {
         }
         if let Some(time) = args.hand_over_after_ms.map(Duration::from_millis) {
             builder = builder.hand_over_after(time);
+        }
+        if args.no_handover {
+            builder = builder.hand_over_after(Duration::MAX);
+        }
+        if let Some(other) = &args.store_of {
+            builder = builder.store(AnyLog::open(other).await?.store());
+        }
+        if let Some(output) = &args.exactly_once_to {
+            builder = builder.output(&Output::new(AnyLog::open(output).await?)).exactly_once();
         }
         if args.interface == Interface::Bulk {
             builder = builder.concurrency(BULK_CONCURRENCY);

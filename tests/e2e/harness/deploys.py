@@ -71,10 +71,12 @@ class Member:
         options += [] if group.uses_containers else ["--member-name", self.id]
         options += [f"-X{it.format(name=name)}" for it in group.properties]
         limit_s = group.turn_max_s
+        waits_for_turns = not hand_over_ms and not group.hands_over
         if handler == "http":
             port, config = run.free_port(), run.folder / f"{self.id}.toml"
             run.stack.enter_context(serving(port, self._work))
             setting = f'hand_over_after = "{hand_over_ms}ms"\n' if hand_over_ms else ""
+            setting += 'hand_over_after = "unlimited"\n' if waits_for_turns else ""
             config.write_text(setting + (proxy.redirect(group.config) if proxy else group.config))
             command = [cli, "consume", *options, f"--config={config}"]
             command += [f"--http=http://127.0.0.1:{port}/", f"--admin={self.admin}"]
@@ -82,7 +84,9 @@ class Member:
         else:
             command = [run.example("slow_turns"), *options, f"--history={self.history}"]
             command += [f"--interface={INTERFACES[handler]}"]
+            command += [proxy.redirect(option) if proxy else option for option in group.options]
             command += [f"--hand-over-after-ms={hand_over_ms}"] if hand_over_ms else []
+            command += ["--no-handover"] if waits_for_turns else []
             command += [f"--turn-max-s={limit_s}"] if limit_s else []
         if group.uses_containers:
             command = [*CONTAINER, name, *command]
@@ -163,6 +167,10 @@ class Group:
         self.partitions = partitions or (6 if self.is_kafka else 8)
         # The timeout and the drain limit of members that start later. With None, they have the production defaults.
         self.turn_max_s: int | None = 480
+        # Whether members without a `hand_over_ms` have the default handover, or none.
+        self.hands_over = True
+        # Further options of `slow_turns`.
+        self.options: list[str] = []
         # Each member then has the default name, `NAME:1`, which is the same after a restart.
         self.uses_containers = False
         self.members: list[Member] = []

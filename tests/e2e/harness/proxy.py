@@ -34,6 +34,8 @@ Scope = Literal["everything", "coordinator", "membership"]
 class Connection:
     client: socket.socket
     server: socket.socket
+    # The server's port.
+    port: int
     # The API keys of all its requests, and of the unanswered ones by their correlation ids.
     apis: set[int] = field(default_factory=set)
     unanswered: dict[bytes, int] = field(default_factory=dict)
@@ -69,6 +71,7 @@ class Proxy:
         self._connections: set[Connection] = set()
         self._fault: Fault | None = None
         self._scope: Scope = "everything"
+        self._port: int | None = None
         for port in ports:
             spawn(self._accept, port)
 
@@ -78,10 +81,13 @@ class Proxy:
             url = url.replace(f"127.0.0.1:{port}", f"127.0.0.1:{own}")
         return url
 
-    def cut(self, fault: Fault, scope: Scope = "everything") -> None:
-        """Also affects new connections. One that hangs passes nothing on, not even that its peer has closed it."""
+    def cut(self, fault: Fault, scope: Scope = "everything", port: int | None = None) -> None:
+        """Also affects new connections. One that hangs passes nothing on, not even that its peer has closed it.
+
+        With `port`, only that server is out of reach.
+        """
         with self._changed:
-            self._fault, self._scope = fault, scope
+            self._fault, self._scope, self._port = fault, scope, port
             for connection in self._connections:
                 if self._fault_of(connection) == "close":
                     connection.shut_down()
@@ -109,14 +115,14 @@ class Proxy:
         with suppress(OSError):
             while True:
                 client, _ = self._listeners[port].accept()
-                spawn(self._serve, Connection(client, socket.socket()), port)
+                spawn(self._serve, Connection(client, socket.socket(), port))
 
-    def _serve(self, connection: Connection, port: int) -> None:
+    def _serve(self, connection: Connection) -> None:
         with self._changed:
             self._connections.add(connection)
         with connection.client, connection.server, suppress(OSError):
             if self._may_pass(connection):
-                connection.server.connect(("127.0.0.1", port))
+                connection.server.connect(("127.0.0.1", connection.port))
                 responses = spawn(self._forward, connection, connection.server, connection.client)
                 self._forward(connection, connection.client, connection.server)
                 responses.join()
@@ -166,7 +172,7 @@ class Proxy:
 
     def _fault_of(self, connection: Connection) -> Fault | None:
         is_affected = self._scope == "everything" or connection.apis & REQUESTS[self._scope]
-        return self._fault if is_affected else None
+        return self._fault if is_affected and self._port in (None, connection.port) else None
 
 
 def read_exactly(source: socket.socket, count: int) -> bytes:
