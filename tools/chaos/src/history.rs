@@ -3,7 +3,7 @@
 //!
 //! The history of a life begins with a line that only says where it goes on: at which ticket, and,
 //! by the number of a record, at which million of numbers. That line is not part of the history.
-//! `pause` and `resume` are not told: only the driver knows of them, and they change no verdict.
+//! On a file log, `pause` and `resume` are not told: only the driver knows of them, and they change no verdict.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -44,11 +44,12 @@ impl CombinedHistory {
     }
 
     /// The same for a topic of Kafka's, where a group is a key in one partition. Its lives go on
-    /// beside each other, and somebody else joins what they write.
+    /// beside each other, and somebody else joins what they write. Only a `pause` excuses a zombie.
     #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn of_topic(out: &Path) -> io::Result<Self> {
         let options = Options { partition_scope: true, ..Options::default() };
-        Self::with_options(out, PathBuf::new(), options)
+        let history = Self::with_options(out, PathBuf::new(), options)?;
+        Ok(Self { checker: history.checker.strict_zombies(true), ..history })
     }
 
     /// The same for a resized file log with one subscription. Its `barrier` events are derived.

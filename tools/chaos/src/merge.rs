@@ -325,6 +325,26 @@ mod tests {
     }
 
     #[test]
+    fn only_the_turn_of_a_member_that_was_stopped_may_overlap() {
+        let overlaps = |pause: &str| {
+            let lines = [
+                r#""e":"stored","o":0,"g":"x""#,
+                r#""e":"own","m":"a","ep":1"#,
+                r#""e":"begin","o":0,"g":"x","m":"a","ep":1"#,
+                pause,
+                r#""e":"own","m":"b","ep":2"#,
+                r#""e":"begin","o":0,"g":"x","m":"b","ep":2"#,
+            ];
+            let folder = tempfile::tempdir().unwrap();
+            let mut history = CombinedHistory::of_topic(&folder.path().join("out")).unwrap();
+            lines.iter().for_each(|line| history.add(line).unwrap());
+            history.finish().unwrap().0.count(1)
+        };
+        assert_eq!(overlaps(r#""e":"pause","m":"a""#), 0);
+        assert_eq!(overlaps(r#""e":"pause","m":"c""#), 1);
+    }
+
+    #[test]
     fn a_line_that_a_kill_has_torn_ends_its_history_alone() {
         let (lines, _) = joined(&[&[OWN_1, r#""t":20,"e":"ow"#], &[OWN_2]], &[]);
         assert_eq!(lines.len(), 3, "two claims and the end: {lines:?}");

@@ -93,6 +93,8 @@ fn consume(
     let sink = Client::connect(life.sink, life.number)?;
     // One member in four is quick, so that the group also catches up and rejoins.
     let lags = role.isolates() && !life.calm && random.u8(..4) > 0;
+    let member = recorder.member(member_name(life.number));
+    let has_short_drain = random.bool();
     let handler = Handler {
         sink: Arc::new(sink.clone()),
         subscription: subscription.clone(),
@@ -102,19 +104,20 @@ fn consume(
         lagging: Duration::from_millis(if lags { 120 } else { 0 }),
         // There are fewer turns.
         bad: if life.calm { 0 } else { 3 * policy.share() },
+        records_blocks: has_short_drain.then(|| member.clone()),
         leaves_effects: None,
     };
     let ms = Duration::from_millis;
     let mut builder = log
         .subscribe(subscription)
         .circuit_breaker(None)
-        .observer(recorder.member(member_name(life.number)))
+        .observer(member)
         .concurrency(32)
         // A zombie whose effects are refused tries until it knows what it is.
         .retry(Retry::exponential().initial(ms(2)).max(ms(50)).attempts(u32::MAX))
         .commit_every(ms([20, 100, 250][random.usize(..3)]))
         // Some turns are slower than the shorter one: they are dropped at their await points.
-        .drain_within(ms([40, 5000][random.usize(..2)]))
+        .drain_within(ms(if has_short_drain { 40 } else { 5000 }))
         .out_of_range(role.out_of_range)
         .seed(random.u64(..));
     if role.isolates() {

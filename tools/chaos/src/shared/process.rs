@@ -170,6 +170,7 @@ fn member(
         slow: ms(if drains { 1 } else { 20 }),
         lagging: ms(if drains { 0 } else { 30 }),
         bad: if parks { PolicyPlan::Park.share() } else { 0 },
+        records_blocks: None,
         leaves_effects: None,
     };
     let mut builder = log

@@ -77,6 +77,8 @@ pub(crate) struct Handler {
     pub(crate) lagging: Duration,
     /// So many turns in ten thousand fail permanently.
     pub(crate) bad: u32,
+    /// Set if a turn that blocks its thread can outlast the member's drain. The history then shows each as a pause.
+    pub(crate) records_blocks: Option<Member>,
     /// The planted bug: effects are left to tasks of this runtime.
     pub(crate) leaves_effects: Option<tokio::runtime::Handle>,
 }
@@ -111,7 +113,14 @@ impl Handler {
     fn end(&self, turn: &Turn, stored: &Stored, behaviour: Behaviour) -> Result<(), Failure> {
         match behaviour {
             Behaviour::Quick | Behaviour::Waits(_) => {}
-            Behaviour::Blocks(time) => std::thread::sleep(time),
+            Behaviour::Blocks(time) => {
+                // Ended at once, because the driver takes a lasting pause for a stopped process.
+                if let Some(member) = &self.records_blocks {
+                    member.pause();
+                    member.resume();
+                }
+                std::thread::sleep(time);
+            }
             Behaviour::Fails => return Err(Failure::transient("planned to fail")),
             Behaviour::Postpones => return Err(Failure::postpone(Duration::from_millis(20))),
             Behaviour::FailsPermanently => {

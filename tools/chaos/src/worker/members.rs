@@ -138,6 +138,7 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
         slow: Duration::from_millis(1),
         lagging: Duration::from_millis(if lags { 30 } else { 0 }),
         bad: if world.life.calm { 0 } else { policy.share() },
+        records_blocks: None,
         leaves_effects,
     };
     let builder = world.log.subscribe(kind.name()).observer(member);
