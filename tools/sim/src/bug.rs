@@ -23,15 +23,18 @@ pub enum Bug {
     LosesSyncs,
     /// A claim starts one record too late.
     StartsTooFar,
+    /// A coordinator that cannot write renews leases from its memory, as Kafka's does for heartbeats.
+    RenewsWithoutWrite,
 }
 
 impl Bug {
     /// Every bug, with its name.
-    pub const ALL: [(&'static str, Self); 4] = [
+    pub const ALL: [(&'static str, Self); 5] = [
         ("finishes-failures", Self::FinishesFailures),
         ("overtakes", Self::Overtakes),
         ("loses-syncs", Self::LosesSyncs),
         ("starts-too-far", Self::StartsTooFar),
+        ("renews-without-write", Self::RenewsWithoutWrite),
     ];
 
     pub(crate) const fn is_in_the_executor(self) -> bool {

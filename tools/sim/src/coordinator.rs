@@ -9,6 +9,7 @@ use procession_core::{
     Coordinator, Error, ErrorKind, LeaseMembership, Leaseholder, LogUuid, Partition, Renewal,
 };
 
+use crate::bug::Bug;
 use crate::cuts::Server;
 use crate::scheduler::{Life, SimRuntime};
 use crate::world::World;
@@ -38,7 +39,8 @@ impl Leases {
     }
 
     pub(crate) fn membership(&self, runtime: SimRuntime) -> LeaseMembership {
-        let connection = Connection { leases: self.clone(), life: runtime.life };
+        let connection =
+            Connection { leases: self.clone(), life: runtime.life, memory: Mutex::default() };
         LeaseMembership::new(connection).lease(LEASE).runtime(runtime)
     }
 
@@ -86,9 +88,15 @@ impl Table {
 struct Connection {
     leases: Leases,
     life: Life,
+    /// The last answer, from which a coordinator that cannot write still answers.
+    memory: Mutex<Vec<Leaseholder>>,
 }
 
 impl Connection {
+    fn memory(&self) -> MutexGuard<'_, Vec<Leaseholder>> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn table(&self) -> Result<MutexGuard<'_, Table>, Error> {
         self.leases.world.cuts.reach(self.life, Server::Coordinator).await?;
         let table = self.leases.table();
@@ -108,7 +116,12 @@ impl Coordinator for Connection {
         member: &Leaseholder,
         wanted: &[(LogUuid, Partition)],
     ) -> Result<Renewal, Error> {
-        let (world, mut table) = (&self.leases.world, self.table().await?);
+        let world = &self.leases.world;
+        if world.plan.planted == Some(Bug::RenewsWithoutWrite) && world.cuts.is_unwritten(self.life)
+        {
+            return Ok(Renewal::Members(self.memory().clone()));
+        }
+        let mut table = self.table().await?;
         let (now, mut renewed) = (world.clock.elapsed(), member.clone());
         let held = table.members.remove(&self.life).map(|it| it.0.partitions).unwrap_or_default();
         for (expired, _) in table.members.values().filter(|(_, ends_at)| *ends_at <= now) {
@@ -131,6 +144,7 @@ impl Coordinator for Connection {
         for listed in &mut members {
             listed.id = listed.id.wrapping_add(shift);
         }
+        self.memory().clone_from(&members);
         Ok(Renewal::Members(members))
     }
 
@@ -140,6 +154,9 @@ impl Coordinator for Connection {
     }
 
     async fn members(&self, _subscription: &str) -> Result<Vec<Leaseholder>, Error> {
+        if self.leases.world.cuts.is_unwritten(self.life) {
+            return Ok(self.memory().clone());
+        }
         Ok(self.table().await?.list(self.leases.world.clock.elapsed()))
     }
 }

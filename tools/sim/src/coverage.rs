@@ -76,6 +76,10 @@ coverage! {
     cuts,
     /// Turns that a member cancelled while it was cut off, shortly before its lease ended.
     cancelled_by_cuts,
+    /// Turns longer than a lease that began while the servers were slow.
+    long_turns,
+    /// Those of them that finished.
+    long_turns_finished,
     /// Turns that panicked.
     panics,
     /// Turns that blocked their thread.

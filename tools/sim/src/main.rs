@@ -33,8 +33,8 @@ struct Args {
     /// The number of threads; one per core by default
     #[arg(long)]
     jobs: Option<usize>,
-    /// Inject a bug to check that it is detected: finishes-failures, overtakes, loses-syncs or
-    /// starts-too-far
+    /// Inject a bug to check that it is detected: finishes-failures, overtakes, loses-syncs,
+    /// starts-too-far or renews-without-write
     #[arg(long, value_parser = bug)]
     plant: Option<Bug>,
     /// Print every coverage counter, not only those of the last line

@@ -169,6 +169,18 @@ pub enum What {
         /// Whether the member cannot reach its offset store either.
         store: bool,
     },
+    /// For this many milliseconds, the server of a member that owns a partition answers it, but cannot write. The other
+    /// members continue with another replica. Some turns outlast the lease.
+    CannotWrite(u32),
+    /// The coordinator and the offset store answer all members slowly, and all turns outlast the lease.
+    SlowServer {
+        /// How long each request takes, in milliseconds. A lease has 1,000.
+        delay_ms: u32,
+        /// The length of the fault, in milliseconds.
+        for_ms: u32,
+        /// A member's requests also wait while it runs this many turns, as behind a connection pooler.
+        pool: Option<u32>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -217,7 +229,8 @@ pub(crate) struct HandlerPlan {
 
 impl Plan {
     /// The plan of a seed. Three in eight have lagging groups and a small budget, about one in six has
-    /// outages and a circuit breaker, and one in seven has members that are cut off.
+    /// outages and a circuit breaker, one in seven has members that are cut off, and another in seven has servers that
+    /// are slow or cannot write.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let mut plan = Self::basic(seed);
@@ -231,6 +244,9 @@ impl Plan {
         }
         if seed % 7 == 6 {
             plan.add_cuts(r);
+        }
+        if seed % 7 == 3 {
+            plan.add_sick_servers(r);
         }
         plan.faults.sort_by_key(|fault| fault.after);
         plan
@@ -297,12 +313,27 @@ impl Plan {
         });
     }
 
-    fn add_cuts(&mut self, r: &mut fastrand::Rng) {
+    /// Lets only the end of a lease stop a long turn.
+    fn use_leases(&mut self) {
         self.coordinated = true;
         self.members = self.members.max(2);
         // A blocked thread would excuse the overlaps, and a timeout would end the turns before the lease does.
         self.handler.blocks = 0;
         self.consumer.turn_timeout_ms = None;
+    }
+
+    fn add_sick_servers(&mut self, r: &mut fastrand::Rng) {
+        self.use_leases();
+        self.add_faults(r, |r| What::CannotWrite(r.u32(500..4000)));
+        self.add_faults(r, |r| What::SlowServer {
+            delay_ms: r.u32(..600),
+            for_ms: r.u32(500..4000),
+            pool: pick(r, &[None, None, Some(3)]),
+        });
+    }
+
+    fn add_cuts(&mut self, r: &mut fastrand::Rng) {
+        self.use_leases();
         self.add_faults(r, |r| What::CutOff {
             after_ms: if r.bool() { 0 } else { r.u32(1..1500) },
             for_ms: r.u32(500..4000),

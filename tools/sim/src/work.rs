@@ -7,6 +7,7 @@ use std::time::Duration;
 use procession_core::{BoxFuture, Failure, Partition, Stored, Turn};
 use procession_ordercheck::{Applied, Member};
 
+use crate::coordinator::LEASE;
 use crate::plan::{HandlerPlan, Lag};
 use crate::scheduler::{Life, give_way};
 use crate::stuck::Stuck;
@@ -104,6 +105,8 @@ enum Behaviour {
     Slow(u64),
     /// Waits so long that its member, which is or will be cut off, loses its lease meanwhile.
     OutlastsLease(Duration),
+    /// Outlasts a lease while the servers are slow, and takes one of its member's connections.
+    Long,
     Blocks(u64),
     Fails,
     Unavailable,
@@ -187,6 +190,23 @@ impl Drop for CancelCounter<'_> {
     }
 }
 
+/// Counts a long turn for as long as it runs.
+struct LongTurn<'a>(&'a HandlerContext);
+
+impl<'a> LongTurn<'a> {
+    fn begin(context: &'a HandlerContext) -> Self {
+        context.world.counters.count(|c| c.long_turns += 1);
+        context.world.cuts.count_long_turn(context.life, 1);
+        Self(context)
+    }
+}
+
+impl Drop for LongTurn<'_> {
+    fn drop(&mut self) {
+        self.0.world.cuts.count_long_turn(self.0.life, -1);
+    }
+}
+
 async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(), Failure> {
     let world = &context.world;
     let is_stuck = |from_ms| context.elapsed() >= Duration::from_millis(from_ms);
@@ -197,6 +217,8 @@ async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(
         Behaviour::Quick
     } else if let Some(behaviour) = Behaviour::of_cut_off(context.life, world) {
         behaviour
+    } else if world.cuts.slowdown().is_some() {
+        Behaviour::Long
     } else if world.has_outage() {
         // The breaker must detect an outage from plain transient failures too.
         if world.plan.seed & 16 == 0 { Behaviour::Unavailable } else { Behaviour::Fails }
@@ -216,6 +238,11 @@ async fn effect_of(turn: &Turn, at: usize, context: &HandlerContext) -> Result<(
             let mut counter = CancelCounter { context, is_finished: false };
             context.sleep(length).await;
             counter.is_finished = true;
+        }
+        Behaviour::Long => {
+            let _running = LongTurn::begin(context);
+            context.sleep(LEASE * 6 / 5).await;
+            world.counters.count(|c| c.long_turns_finished += 1);
         }
         Behaviour::Blocks(ms) => {
             world.counters.count(|c| c.blocks += 1);

@@ -7,7 +7,7 @@ use procession_file::disk::{Fault as DiskFault, FaultOp};
 
 use super::lives::State;
 use super::{Broken, Later, Run};
-use crate::cuts::Cut;
+use crate::cuts::{Cut, Loss, Slowdown};
 use crate::node::Running;
 use crate::plan::What;
 use crate::scheduler::Life;
@@ -132,7 +132,16 @@ impl Run {
             }
             What::CutOff { after_ms, for_ms, hangs, store } => {
                 let start = now + ms(after_ms);
-                self.cut_off(Cut { during: start..start + ms(for_ms), hangs, store });
+                let loss = if hangs { Loss::Hangs } else { Loss::Fails };
+                self.cut_off(Cut { during: start..start + ms(for_ms), loss, store });
+            }
+            What::CannotWrite(for_ms) => {
+                let during = now..now + ms(for_ms);
+                self.cut_off(Cut { during, loss: Loss::Unwritten, store: true });
+            }
+            What::SlowServer { delay_ms, for_ms, pool } => {
+                let during = now..now + ms(for_ms);
+                self.world.cuts.slow_down(Slowdown { during, delay: ms(delay_ms), pool });
             }
             What::Shuffle => {
                 self.shuffle();

@@ -54,6 +54,52 @@ fn an_idle_member_that_is_cut_off_cancels_its_turn_before_the_partition_moves() 
     }
 }
 
+/// Runs some seeds that have leases, many keys and room for many turns, with this fault alone.
+fn run_with(what: What, planted: Option<Bug>) -> Vec<Outcome> {
+    let plans = (10..5000).step_by(56).map(Plan::of).filter(|plan| {
+        let text = format!("{plan:?}");
+        let is_wide = text.contains("concurrency: 8,") || text.contains("concurrency: 32,");
+        is_wide && plan.groups >= 30 && text.contains("budget_records: 10000")
+    });
+    let run_one = |mut plan: Plan| {
+        plan.faults = vec![Fault { after: plan.records / 2, steps: 0, what }];
+        plan.planted = planted;
+        run(&plan)
+    };
+    plans.take(6).map(run_one).collect()
+}
+
+#[test]
+fn only_a_write_may_renew_a_lease() {
+    let outcomes = run_with(What::CannotWrite(4000), None);
+    assert_eq!(outcomes.iter().find_map(|outcome| outcome.failure.as_ref()), None);
+    assert!(outcomes.iter().any(|outcome| outcome.coverage.cancelled_by_cuts > 0));
+    let outcomes = run_with(What::CannotWrite(4000), Some(Bug::RenewsWithoutWrite));
+    assert!(outcomes.iter().any(|outcome| outcome.failure.is_some()));
+}
+
+#[track_caller]
+fn assert_most_long_turns_finish(what: What) {
+    let mut sum = Coverage::default();
+    for outcome in run_with(what, None) {
+        assert_eq!(outcome.failure, None, "seed {}", outcome.plan.seed);
+        sum.add(&outcome.coverage);
+    }
+    let Coverage { long_turns, long_turns_finished, .. } = sum;
+    println!("{long_turns_finished} of {long_turns} turns have finished");
+    assert!(long_turns_finished > long_turns / 2);
+}
+
+#[test]
+fn a_server_that_needs_a_third_of_a_lease_stops_no_turns() {
+    assert_most_long_turns_finish(What::SlowServer { delay_ms: 350, for_ms: 20_000, pool: None });
+}
+
+#[test]
+fn a_member_whose_renewals_wait_behind_its_own_turns_finishes_them() {
+    assert_most_long_turns_finish(What::SlowServer { delay_ms: 0, for_ms: 60_000, pool: Some(6) });
+}
+
 /// The only place for an isolated group was taken by one that had caught up, while a hung group filled the budget.
 #[test]
 fn a_group_that_has_caught_up_makes_room_for_a_hung_one_after_a_handoff() {
@@ -102,6 +148,7 @@ fn codes_of(bug: Bug) -> &'static [&'static str] {
         Bug::StartsTooFar => &["A3", "A4", "A5", "A14", "stuck", "error"],
         // The log notices that the disk lied, when it is opened or read, or what was acknowledged is missed.
         Bug::LosesSyncs => &["A4", "open", "error", "ledger"],
+        Bug::RenewsWithoutWrite => &["A1", "A3", "A7"],
         _ => &[],
     }
 }
