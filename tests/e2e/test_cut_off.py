@@ -154,6 +154,10 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
     # A cluster can replace a broker sooner than this one does.
     assert [case for case in groups if cancelled_at[case] > cut_at + 10] in ([], ["joining"])
 
+    # Its store may refuse a commit for the old epoch, which ends it with an error.
+    fenced = cuts["own store"][0].member
+    fenced.kill()
+    fenced.killed_at = time.monotonic()
     for proxy in [zones.link, *(it.proxy for pair in cuts.values() for it in pair)]:
         proxy.restore()
     with ThreadPoolExecutor(len(groups)) as pool:

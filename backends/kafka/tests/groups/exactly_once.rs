@@ -476,7 +476,9 @@ fn a_producer_with_an_invalid_id_or_epoch_is_replaced() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_fenced_producer_stops_no_member_and_repeats_no_handler() {
-    let pipe = Pipe::new("fenced").set("group.instance.id", "one");
+    // With a short session, a repeated commit could meet the fence first.
+    let pipe =
+        Pipe::new("fenced").set("group.instance.id", "one").set("session.timeout.ms", 300_000);
     let member = pipe.join("m1");
     pipe.fill(5);
     pipe.expect(|_| true);
