@@ -324,6 +324,7 @@ impl Plan {
 
     fn add_sick_servers(&mut self, r: &mut fastrand::Rng) {
         self.use_leases();
+        self.consumer.circuit_breaker = true;
         self.add_faults(r, |r| What::CannotWrite(r.u32(500..4000)));
         self.add_faults(r, |r| What::SlowServer {
             delay_ms: r.u32(..600),

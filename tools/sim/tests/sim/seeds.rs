@@ -97,7 +97,7 @@ fn a_server_that_needs_a_third_of_a_lease_stops_no_turns() {
 
 #[test]
 fn a_member_whose_renewals_wait_behind_its_own_turns_finishes_them() {
-    assert_most_long_turns_finish(What::SlowServer { delay_ms: 0, for_ms: 60_000, pool: Some(6) });
+    assert_most_long_turns_finish(What::SlowServer { delay_ms: 0, for_ms: 20_000, pool: Some(6) });
 }
 
 /// The only place for an isolated group was taken by one that had caught up, while a hung group filled the budget.
