@@ -7,9 +7,10 @@
 //! | Is the first with a delay | They go back for that time, and their tenant's other calls wait too |
 //! | Is of turns from several logs | They are split by log |
 //! | Is permanent | They are halved |
-//! | Any other | One turn goes alone, as a *probe*. If the sink takes it, the rest is halved. After two failed probes, the rest goes back whole |
+//! | Any other | One turn goes alone, as a *probe*. If the sink takes it, or two probes fail, the rest is halved |
 //!
-//! Probes are ordinary turns for the consumer, so its circuit breaker detects an outage from them.
+//! Probes are ordinary turns for the consumer, so its circuit breaker detects an outage from them, and then holds back
+//! the rest. The rest goes back whole if the last probe's failure is more than a plain error.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -67,8 +68,15 @@ impl Recovery {
             // The sink works, and has refused that record.
             return Self::Halve;
         }
-        if probes_left > 0 && !failure.is_unavailable() && !failure.postpones_tenant() {
-            return Self::Probe;
+        if !failure.is_unavailable() && !failure.postpones_tenant() {
+            if probes_left > 0 {
+                return Self::Probe;
+            }
+            let shows_outage = failure.is_timeout() || failure.is_unanswered() || failure.is_bug();
+            if !shows_outage && failure.delay().is_none() {
+                // The bulk may have many bad records.
+                return Self::Halve;
+            }
         }
         let back_off = if failure.is_bug() { BUG_BACK_OFF } else { BACK_OFF };
         Self::Wait {

@@ -184,10 +184,12 @@ fn halving_pauses_during_an_outage() {
             (false, _) => Ok(CALL),
         };
         site.to_end(Bulk::new(500), site.strict().turn_timeout(ms(1000)), sink);
-        // Halving to the end would take 4,000 calls. The breaker's probes are 100 of these.
-        let calls = site.calls().iter().filter(|it| it.at < ms(20_000)).count();
-        println!("{calls} of {} calls were in the outage", site.calls().len());
-        assert!(calls < 300);
+        let calls =
+            |from| site.calls().iter().filter(|it| (ms(from)..ms(20_000)).contains(&it.at)).count();
+        println!("{} of {} calls were in the outage", calls(0), site.calls().len());
+        // Plain errors show an outage within 10 s. From then on, only the breaker's probes run.
+        assert!(calls(0) < if hangs { 300 } else { 3_000 });
+        assert!(calls(10_000) < 150, "{}", calls(10_000));
         assert!(site.world.elapsed() < ms(35_000), "{:?}", site.world.elapsed());
         site.assert_done(2000);
     }

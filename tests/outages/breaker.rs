@@ -147,7 +147,7 @@ fn bad_records_do_not_hold_the_breaker_open_against_healthy_ones() {
         Ok(())
     };
     let summary = run_during(&world, builder, handler, async |handle| {
-        world.sleep(ms(1_000)).await;
+        world.sleep(ms(15_000)).await;
         assert!(handle.is_circuit_open());
         for index in 0..600 {
             sent.borrow_mut().push(world.elapsed());

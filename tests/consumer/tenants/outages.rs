@@ -7,6 +7,7 @@ fn is_down(key: &str) -> Option<Failure> {
     (!key.starts_with("quiet")).then(|| Failure::transient("503"))
 }
 
+/// With fewer than a thousand failures, the breaker opens after 10 s, and so gives up after 70.
 fn giving_up(builder: ConsumerBuilder, policy: Policy) -> ConsumerBuilder {
     let breaker = CircuitBreaker::default().give_up_after(ms(60_000));
     builder.circuit_breaker(breaker).on_exhausted(policy)
@@ -40,13 +41,13 @@ fn a_backlog_is_parked_at_once_after_the_set_time_and_progress_moves_on() {
         site.failure.set(is_down);
         let builder = site.builder().progress_bytes_max(bytes_max).tenant_limits_of("noisy", slow);
         site.run(giving_up(builder, Policy::park(parked.clone())), async |handle| {
-            site.sleep(59_000).await;
+            site.sleep(69_000).await;
             site.expect_quiet_is_prompt().await;
             assert_eq!(handle.counts().records_parked, 0);
             // Until it gives up, the breaker tries the waiting keys at the tenant's rate.
             site.sleep(2_000).await;
             let calls = site.calls("noisy").started;
-            assert!(calls <= 62 * 20, "{calls}");
+            assert!(calls <= 72 * 20, "{calls}");
             site.sleep(4_000).await;
             site.expect_quiet_is_prompt().await;
             site.sleep(200).await;
@@ -184,7 +185,7 @@ fn a_key_that_was_given_up_and_blocked_runs_when_it_is_retried() {
     let site = Site::new(1).with("acme", 20, 40);
     site.failure.set(is_down);
     site.run(giving_up(site.builder(), Policy::Block), async |handle| {
-        site.sleep(61_000).await;
+        site.sleep(71_000).await;
         assert_eq!(handle.counts().groups_blocked, 20);
         site.failure.set(|_| None);
         assert!((0..20).all(|key| handle.retry_blocked(format!("acme/{key}"))));
@@ -216,7 +217,7 @@ fn under_the_default_policy_giving_up_stops_the_consumer_and_loses_nothing() {
     site.failure.set(is_down);
     let run = giving_up(site.builder(), Policy::Stop).run_local(|turn| site.handle(turn));
     assert_eq!(site.world.block_on(run).unwrap_err().kind(), ErrorKind::Exhausted);
-    assert_eq!((site.world.elapsed().as_secs(), site.finish(site.builder())), (60, 0));
+    assert_eq!((site.world.elapsed().as_secs(), site.finish(site.builder())), (70, 0));
 }
 
 #[test]

@@ -131,7 +131,8 @@ fn in_an_outage_of_all_tenants_they_share_the_probes_and_each_recovers_by_itself
         site.failure.set(|key| (!key.starts_with("t150/")).then(|| Failure::transient("502")));
         site.expect_done(12, 60, "one tenant").await;
         site.failure.set(|_| None);
-        site.expect_done(1_206, 5, "all tenants").await;
+        // That success has closed the breaker, so the other records wait for their own backoffs.
+        site.expect_done(1_206, 31, "all tenants").await;
         assert!(!handle.is_circuit_open());
     });
 }
@@ -302,7 +303,8 @@ fn a_tenant_that_is_down_is_isolated_and_not_left_to_park_when_full() {
         let builder = site.guarded().budget(Budget::new(256, 1 << 20));
         let builder = builder.park_when_full(MemoryLog::new(1));
         let summary = site.run(builder, async |_| {
-            site.expect_done(40, 5, &format!("{keys} keys")).await;
+            // Their backlog is isolated when the breaker opens, after 10 s.
+            site.expect_done(40, if keys < 10 { 5 } else { 15 }, &format!("{keys} keys")).await;
         });
         assert!(keys < 10 || summary.records_parked == 0, "{keys} keys: {summary:?}");
     }

@@ -11,8 +11,9 @@ use crate::executor::{CircuitRules, Timeline};
 ///
 /// - While the dependency is *up*, a failing record gets its retries, and then reaches the [`Policy`](crate::Policy).
 /// - While it is *degraded*, because many records fail, their last attempts are repeated for up to 15 minutes.
-/// - While it is *down*, because [`min_groups`](Self::min_groups) records in a row have failed or a handler has returned
-///   [`Failure::unavailable`](crate::Failure::unavailable), the breaker is open and failures spend no attempts.
+/// - While it is *down*, the breaker is open and failures spend no attempts. That begins when
+///   [`min_groups`](Self::min_groups) records in a row have failed and no turn has succeeded for 10 seconds, when 1,000
+///   in a row have failed, or when a handler returns [`Failure::unavailable`](crate::Failure::unavailable).
 ///
 /// Permanent failures neither change the state nor are affected by it. Timeouts count as transient failures. So do
 /// panics, except under `until_end` and `Policy::Stop`, where a run with many panicking records would never end.
@@ -23,7 +24,7 @@ use crate::executor::{CircuitRules, Timeline};
 /// [`probe_every`](Self::probe_every), and two more for each success. It closes when the number of successes reaches
 /// the concurrency, when turns have been succeeding for 5 seconds, or when only failing records are left.
 ///
-/// Many bad records look like an outage, so the breaker also searches for healthy keys: a first attempt that fails
+/// A backlog of bad records looks like an outage, so the breaker also searches for healthy keys: a first attempt that fails
 /// gives its place to the next key that has not been tried. These calls use `min_groups` places on average, and in a
 /// real outage each waiting key gets one. There is no search after a failure that shows an outage, such as
 /// `unavailable` or a timeout, or under a `Bulk`.
@@ -41,8 +42,8 @@ use crate::executor::{CircuitRules, Timeline};
 /// A tenant's probes back off: the interval grows to an eighth of the time since its last success, up to 30 seconds.
 /// The interval is at most four times `probe_every` while the tenant has untried groups, or is not known to be down.
 ///
-/// The consumer's breaker opens at ten times `min_groups` failing tenants. The failing tenants then share their probes, and
-/// each gets one within 300 intervals. Tenants that have not failed still run.
+/// The consumer's breaker opens when the dependency is down and ten times `min_groups` tenants fail. They then share their
+/// probes, and each gets one within 300 intervals. Tenants that have not failed still run.
 ///
 /// While a breaker is open, the consumer still reads, isolates backlogs, commits, hands over partitions
 /// and shuts down. Each member has its own breakers. An opening is reported as
@@ -57,8 +58,8 @@ use crate::executor::{CircuitRules, Timeline};
 /// ```
 ///
 /// # Limits
-/// - Ten bad records in a row look like an outage. They reach the policy only after other records succeed. If there are
-///   no others, [`until_end`](crate::ConsumerBuilder::until_end) ends with an error.
+/// - Ten bad records with no healthy one after them look like an outage. They reach the policy only after other records
+///   succeed. If there are no others, [`until_end`](crate::ConsumerBuilder::until_end) ends with an error.
 /// - Without the search, a few healthy keys among very many failing ones wait until a probe finds them.
 /// - With the `Slots` executor, a batch of the maximum size in which every record fails waits like an outage.
 /// - If fewer than ten keys of a tenant fail and none succeeds, and `give_up_after` is set with long retries, its
@@ -88,7 +89,8 @@ impl Default for CircuitBreaker {
 }
 
 impl CircuitBreaker {
-    /// Sets how many failing groups open the breaker. The default is 10; `build` accepts 2 to 1,000.
+    /// Sets how many groups must fail in a row before 10 seconds without a success open the breaker. The default is 10;
+    /// `build` accepts 2 to 1,000.
     pub const fn min_groups(mut self, groups: usize) -> Self {
         self.min_groups = groups;
         self

@@ -50,7 +50,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `retry_initial` | 100 ms | The first backoff, which then doubles | Retries that come too soon |
 /// | `retry_max` | 30 s | The longest backoff | A slow recovery after long failures (lower it) |
 /// | `circuit_breaker` | `true` | Whether an outage stops spending attempts. The next three keys also turn it on, unless this is `false` | Bad records that must reach the policy without extra retries (turn it off) |
-/// | `circuit_breaker_min_groups` | 10 | How many failing keys open the breaker | Bad records that look like an outage (raise it) |
+/// | `circuit_breaker_min_groups` | 10 | How many keys must fail in a row for an outage | Bad records that look like an outage (raise it) |
 /// | `circuit_breaker_probe_every` | 200 ms | The interval between probes while it is open. Setting it turns off the search for healthy keys | Probes that burden a dependency (raise it) |
 /// | `circuit_breaker_give_up_after` | Never | The length of an outage after which the policy takes the waiting records | A tenant that stays down and holds back retention |
 /// | `tenant_weight` | 1 | A tenant's share of the workers while all are busy | Tenants of different importance |

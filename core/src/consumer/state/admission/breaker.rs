@@ -80,8 +80,8 @@ impl Breaker {
         self.is_open() || self.failing_tenants.len() >= self.rules.min_groups
     }
 
-    /// Counts a transient failure. With tenants, the breaker opens only when enough tenants fail, and no failure closes
-    /// it.
+    /// Counts a transient failure. With tenants, the breaker also needs enough failing tenants to open, and no failure
+    /// closes it.
     pub(super) fn failed(
         &mut self,
         failure: CircuitFailure<'_>,
@@ -91,11 +91,14 @@ impl Breaker {
         let mut is_down = failure.is_down;
         if tenant.is_some() {
             let hash = GroupCursor::hash_of(tenant);
-            if failure.is_first && !self.failing_tenants.contains(&hash) {
+            let enough = self.rules.min_groups * TENANTS_FACTOR;
+            if failure.is_first
+                && self.failing_tenants.len() < enough
+                && !self.failing_tenants.contains(&hash)
+            {
                 self.failing_tenants.push_back(hash);
             }
-            is_down = self.is_open()
-                || self.failing_tenants.len() >= self.rules.min_groups * TENANTS_FACTOR;
+            is_down = self.is_open() || is_down && self.failing_tenants.len() >= enough;
         }
         let failure = CircuitFailure { is_down, is_common: false, ..failure };
         self.circuit.failed(failure, self.has_untried(), self.rules, self.time.observe(now));

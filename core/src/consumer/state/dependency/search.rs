@@ -1,6 +1,6 @@
 //! Decides how fast an open circuit breaker may look for healthy keys among those that it has not tried.
 //!
-//! Ten bad records in a row look like an outage, and only a call tells a healthy key from a bad one. So a first attempt
+//! A backlog of bad records looks like an outage, and only a call tells a healthy key from a bad one. So a first attempt
 //! that fails gives its place to the next untried key. In a real outage, each waiting key then gets one call.
 
 use std::time::Instant;

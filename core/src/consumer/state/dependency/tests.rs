@@ -22,10 +22,14 @@ fn run(dependency: &mut Dependency, group: u64, failure: Option<Failure>) {
     dependency.ended(&mut call, now);
 }
 
-/// The groups below 100 have failed. The service has been down since the tenth.
+fn fail(dependency: &mut Dependency, groups: std::ops::Range<u64>) {
+    groups.for_each(|group| run(dependency, group, Some(Failure::transient("500"))));
+}
+
+/// The groups below 1,000 have failed, the first ten before the service seemed to be down.
 fn down() -> Dependency {
     let mut dependency = Dependency { consumer: Caller::new(10), ..Dependency::default() };
-    (0..100).for_each(|group| run(&mut dependency, group, Some(Failure::transient("500"))));
+    fail(&mut dependency, 0..1_000);
     assert!(dependency.is_down(None));
     dependency
 }
@@ -36,14 +40,22 @@ fn the_records_of_an_outage_show_the_next_one_once_one_of_them_has_succeeded() {
     run(&mut dependency, 99, None);
     assert!(!dependency.is_down(None) && !dependency.has_failed(50));
     assert!(dependency.has_failed(0), "it had failed before the outage");
-    (10..20).for_each(|group| run(&mut dependency, group, Some(Failure::transient("500"))));
-    assert!(dependency.is_down(None));
+    fail(&mut dependency, 10..20);
+    assert!(dependency.may_be_down(None));
 }
 
 #[test]
 fn bad_records_stay_retries_when_only_other_records_succeed() {
     let mut dependency = down();
-    run(&mut dependency, 100, None);
-    (0..100).for_each(|group| run(&mut dependency, group, Some(Failure::transient("500"))));
-    assert!(!dependency.is_down(None));
+    run(&mut dependency, 1_000, None);
+    fail(&mut dependency, 0..1_000);
+    assert!(!dependency.may_be_down(None));
+}
+
+#[test]
+fn bad_records_stay_retries_when_a_record_of_their_flood_succeeds() {
+    let mut dependency = Dependency { consumer: Caller::new(10), ..Dependency::default() };
+    fail(&mut dependency, 0..100);
+    run(&mut dependency, 99, None);
+    assert!(dependency.has_failed(50));
 }

@@ -36,7 +36,7 @@ pub(in crate::consumer::state) struct Facts {
 pub(super) struct LastAttempt {
     /// The service was up for the consumer and for the tenant when the turn started.
     pub(super) was_up: bool,
-    /// How long ago the service was last down, if the record had failed by then.
+    /// How long ago the service may last have been down, if the record had failed by then.
     pub(super) since_outage: Option<Duration>,
     /// The turn was a first attempt, and has timed out.
     pub(super) is_first_timeout: bool,

@@ -58,9 +58,16 @@ impl State {
         let has_failed = |scope: &Scope| self.waits.has(scope, Wait::Failed);
         let mut groups =
             self.failed_groups.choose_to_park(partition, pressure, &*self.executor, has_failed);
+        // Their backlog may be that of an outage that has not opened the breaker yet.
+        let may_be_down = |scope: &Scope| {
+            let tenant = self.config.options.tenant.as_ref();
+            let tenant = tenant.and_then(|it| it.tenant_of(scope.key.as_ref()).ok());
+            self.dependency.may_be_down(None) || self.dependency.may_be_down(tenant.as_ref())
+        };
         groups.retain(|(scope, _)| {
             self.waits.of(scope).chain(self.admission.waits_of(scope)).all(|it| it.rules().may_park)
                 && !executor.is_some_and(|it| it.is_tenant_stopped(scope))
+                && !may_be_down(scope)
         });
         if let Some(executor) = executor.filter(|_| is_crowded && !groups.is_empty()) {
             executor.retain_obstacles(claim, executor.is_blocked(claim, now), &mut groups);
