@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use procession_core::{Class, Failure, GroupKey, Turn};
 use slab::Slab;
 
+use self::overdue::Overdue;
 use super::LINGER;
 use super::outcome::{Results, describe, failure_of};
 use super::ramp::{Call, Ramp};
@@ -151,8 +152,7 @@ struct Lane {
     open: Option<PartId>,
     ready: VecDeque<PartId>,
     calls: usize,
-    /// Its overdue parts, which are not among the calls.
-    overdue: usize,
+    overdue: Overdue,
 }
 
 impl Queue {
@@ -328,9 +328,13 @@ impl Queue {
             Err(failure) if failure.is_timeout() => self.ramp.timed_out(),
             _ => {}
         }
+        if part.stage == Stage::Overdue {
+            self.lane(&key).overdue.ended(results.as_ref().is_err_and(Failure::is_timeout));
+        }
         let mut unreported = None;
         match results {
             Ok(each) => {
+                self.lane(&key).overdue.succeeded(sent);
                 for (ticket, result) in part.tickets.drain(..sent).zip(each) {
                     // A turn with a result of its own does not harm the others in its call.
                     self.end(ticket, result, History { has_failed: true, ..History::default() });
@@ -619,7 +623,7 @@ impl Queue {
                 self.calls -= 1;
             }
             Stage::Overdue => {
-                lane.overdue -= 1;
+                lane.overdue.remove();
                 self.overdue.retain(|it| *it != id);
             }
         }
@@ -629,7 +633,11 @@ impl Queue {
     /// Forgets the lane if it is empty, and passes on its places.
     fn settle(&mut self, key: &LaneKey) {
         let lane = self.lane(key);
-        if lane.open.is_none() && lane.ready.is_empty() && lane.calls + lane.overdue == 0 {
+        if lane.open.is_none()
+            && lane.ready.is_empty()
+            && lane.calls == 0
+            && lane.overdue.is_empty()
+        {
             self.lanes.remove(key);
         }
         self.grant_places();
@@ -673,15 +681,15 @@ impl Queue {
         lane.calls += 1;
         self.calls += 1;
         let was_open = lane.open.take_if(|it| *it == id).is_some();
+        let turns_max = lane.overdue.turns_max();
         let (sent, size_max) = (self.parts[id.0].sent(), self.ramp.turns_max(key.tenant.as_ref()));
         let mut size = 0;
         let exceeds = |ticket: &Ticket| {
             size += self.size(&[*ticket]);
             size > size_max
         };
-        if let Some(count) =
-            sent.iter().position(exceeds).map(|it| it.max(1)).filter(|it| *it < sent.len())
-        {
+        let count = sent.iter().position(exceeds).unwrap_or(sent.len()).clamp(1, turns_max);
+        if count < sent.len() {
             let mut rest = self.parts[id.0].split_off(count);
             rest.records = rest.records.saturating_sub(self.size(&self.parts[id.0].tickets));
             let rest = self.add_part(rest);

@@ -1,9 +1,57 @@
-//! Frees the place of an overdue call, and keeps the open calls within twice the places.
+//! Frees the place of an overdue call, keeps the open calls within twice the places, and keeps calls small while many
+//! keys hang.
 
 use procession_core::Failure;
 
 use super::{PartId, Queue, Stage};
+use crate::bulk::CALLS;
 use crate::bulk::recovery::Recovery;
+
+/// The overdue parts of a lane, which are not among its calls.
+///
+/// A hung turn holds all turns of its call, and if every call has one, the sink seems to be down. So while several
+/// calls are overdue and such calls hang, a call gets an eighth of the turns that succeed between two that become
+/// overdue. The calls of a sink that is only slow stay large.
+#[derive(Default)]
+pub(super) struct Overdue {
+    parts: usize,
+    /// The turns that have succeeded since the newest became overdue.
+    successes: usize,
+    /// The same between the one before it and the newest.
+    successes_before: usize,
+    /// The last overdue call that has ended got no answer in five minutes.
+    hangs: bool,
+}
+
+impl Overdue {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.parts == 0
+    }
+
+    pub(super) fn turns_max(&self) -> usize {
+        if self.parts < 2 || !self.hangs {
+            return usize::MAX;
+        }
+        (self.successes.max(self.successes_before) / CALLS).max(1)
+    }
+
+    pub(super) const fn succeeded(&mut self, turns: usize) {
+        self.successes = self.successes.saturating_add(turns);
+    }
+
+    pub(super) const fn ended(&mut self, has_timed_out: bool) {
+        self.hangs = has_timed_out;
+    }
+
+    fn add(&mut self) {
+        self.parts += 1;
+        self.successes_before = std::mem::take(&mut self.successes);
+    }
+
+    pub(super) const fn remove(&mut self) {
+        self.parts -= 1;
+    }
+}
 
 impl Queue {
     /// The part's call is overdue, and runs on.
@@ -15,13 +63,14 @@ impl Queue {
         let rest = (part.sent().len() < part.tickets.len()).then(|| part.split_off(1));
         let lane = self.lane(&key);
         lane.calls -= 1;
-        lane.overdue += 1;
+        lane.overdue.add();
         self.calls -= 1;
         self.overdue.push_back(id);
         self.ramp.timed_out();
         if let Some(mut rest) = rest {
             rest.probes -= 1;
-            let failure = Failure::transient("the call for one of its turns is overdue");
+            let failure =
+                Failure::transient("the call for one of its turns is overdue").unanswered();
             let recovery = Recovery::after_probe(&failure, rest.probes);
             self.recover(rest, recovery, &failure);
         }
