@@ -27,7 +27,7 @@ use crate::executor::{CircuitRules, Timeline};
 /// A backlog of bad records looks like an outage, so the breaker also searches for healthy keys: a first attempt that fails
 /// gives its place to the next key that has not been tried. These calls use `min_groups` places on average, and in a
 /// real outage each waiting key gets one. There is no search after a failure that shows an outage, such as
-/// `unavailable` or a timeout, or under a `Bulk`.
+/// `unavailable` or a timeout.
 ///
 /// # Overload
 /// The concurrency is lowered when turns exceed the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) together, or
