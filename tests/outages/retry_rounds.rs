@@ -94,7 +94,7 @@ impl Site {
         let builder = if concurrency == 1 { builder.circuit_breaker(None) } else { builder };
         let handler = |turn| self.call(turn);
         run_during(&self.world, builder.concurrency(concurrency), handler, async |_| {
-            script().await
+            script().await;
         });
     }
 

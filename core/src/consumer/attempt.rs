@@ -82,6 +82,7 @@ pub(crate) struct NextRetry {
 
 impl Running {
     #[inline]
+    #[inline]
     pub(crate) fn of(turn: &Turn) -> Self {
         Self {
             id: turn.id(),

@@ -18,6 +18,7 @@ impl State {
         self.admission.concurrency().min(self.dependency.places(None).unwrap_or(usize::MAX))
     }
 
+    #[inline]
     pub(super) fn tenant_of_turn(&self, turn: TurnId) -> Option<GroupKey> {
         self.executor.extended()?.tenant_of_turn(turn).cloned()
     }
@@ -103,11 +104,19 @@ impl State {
     }
 
     /// Passes this tenant's lowered concurrency to the executor, and lifts the limits of tenants that were pruned.
+    #[inline]
     pub(super) fn update_caps(&mut self, tenant: Option<GroupKey>, now: Instant) {
-        for name in self.dependency.prune(now).into_iter().chain(tenant) {
-            if let Some(executor) = self.executor.extended_mut() {
-                executor.cap_tenant(&name, self.dependency.places(Some(&name)));
-            }
+        if self.dependency.should_prune() {
+            self.dependency.prune(now).iter().for_each(|name| self.update_cap(name));
+        }
+        if let Some(name) = tenant {
+            self.update_cap(&name);
+        }
+    }
+
+    fn update_cap(&mut self, tenant: &GroupKey) {
+        if let Some(executor) = self.executor.extended_mut() {
+            executor.cap_tenant(tenant, self.dependency.places(Some(tenant)));
         }
     }
 

@@ -266,7 +266,7 @@ impl Crashes {
         // Decide now: after a crash loop has been repaired, the service answers others, and its suspects leave one by one.
         let is_singled_out = before.is_some_and(|it| it.is_passed)
             || self.counts.values().all(|it| it.crashes < CRASHES_MIN);
-        self.counts.entry(record).or_insert(Count {
+        self.counts.entry(record).or_insert_with(|| Count {
             crashes: before.map_or(0, |it| it.crashes) + 1,
             direct,
             is_cause: direct >= CRASHES_MAX && is_singled_out,
