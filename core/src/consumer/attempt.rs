@@ -82,7 +82,6 @@ pub(crate) struct NextRetry {
 
 impl Running {
     #[inline]
-    #[inline]
     pub(crate) fn of(turn: &Turn) -> Self {
         Self {
             id: turn.id(),

@@ -22,7 +22,7 @@ fn run(dependency: &mut Dependency, group: u64, failure: Option<Failure>) {
     dependency.ended(&mut call, now);
 }
 
-fn fail(dependency: &mut Dependency, groups: std::ops::Range<u64>) {
+fn fail(dependency: &mut Dependency, groups: Range<u64>) {
     groups.for_each(|group| run(dependency, group, Some(Failure::transient("500"))));
 }
 
