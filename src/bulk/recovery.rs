@@ -72,8 +72,7 @@ impl Recovery {
             if probes_left > 0 {
                 return Self::Probe;
             }
-            let shows_outage = failure.is_timeout() || failure.is_unanswered() || failure.is_bug();
-            if !shows_outage && failure.delay().is_none() {
+            if is_plain(failure) {
                 // The bulk may have many bad records.
                 return Self::Halve;
             }
@@ -123,6 +122,10 @@ impl History {
 
     /// The history of a turn after a call with only that turn has failed.
     pub(super) const fn failed_alone(mut self, failure: &Failure) -> Self {
+        if is_plain(failure) {
+            // An outage splits every bulk, and its records must not be written one by one afterwards.
+            self.turns_max = None;
+        }
         // After a wait it joins a bulk again, because calls of single turns would use up a quota.
         self.was_delayed |= failure.delay().is_some() && !failure.postpones_tenant();
         self.has_failed |=
@@ -156,6 +159,14 @@ impl Histories {
             self.0.remove(&key_of(turn));
         }
     }
+}
+
+/// Whether the failure could be a bad record's as well as the sink's, and a repeat costs only a call.
+const fn is_plain(failure: &Failure) -> bool {
+    let is_of_sink = failure.is_unavailable() || failure.is_unanswered() || failure.is_timeout();
+    matches!(failure.class(), Class::Transient)
+        && failure.delay().is_none()
+        && !(is_of_sink || failure.is_of_record() || failure.is_bug())
 }
 
 fn key_of(turn: &Turn) -> u64 {

@@ -187,8 +187,8 @@ fn halving_pauses_during_an_outage() {
         let calls =
             |from| site.calls().iter().filter(|it| (ms(from)..ms(20_000)).contains(&it.at)).count();
         println!("{} of {} calls were in the outage", calls(0), site.calls().len());
-        // Plain errors show an outage within 10 s. From then on, only the breaker's probes run.
-        assert!(calls(0) < if hangs { 300 } else { 3_000 });
+        // Plain errors may be bad records, so each key gets a call. From then on, only the breaker's probes run.
+        assert!(calls(0) < if hangs { 300 } else { 4_500 });
         assert!(calls(10_000) < 150, "{}", calls(10_000));
         assert!(site.world.elapsed() < ms(35_000), "{:?}", site.world.elapsed());
         site.assert_done(2000);

@@ -100,10 +100,18 @@ fn a_transient_failure_is_halved_after_a_probe_has_succeeded() {
 }
 
 #[test]
-fn a_bulk_stays_whole_after_two_failed_probes() {
+fn a_bulk_stays_whole_after_two_probes_without_an_answer() {
     let mut rig = Rig::new();
-    assert_eq!(rig.round(|_| Some(Failure::transient("500"))), [20, 1, 1]);
+    assert_eq!(rig.round(|_| Some(Failure::transient("503").unanswered())), [20, 1, 1]);
     assert_eq!(rig.round(|_| None), [2, 18]);
+}
+
+#[test]
+fn plain_errors_split_a_bulk_until_each_turn_has_failed_and_its_retries_share_a_call() {
+    let mut rig = Rig::new();
+    let sizes = rig.round(|_| Some(Failure::transient("500")));
+    assert_eq!((sizes.len(), sizes.iter().filter(|size| **size == 1).count()), (27, 20));
+    assert_eq!(rig.round(|_| None), [20]);
 }
 
 #[test]
@@ -158,7 +166,9 @@ fn a_bulk_of_several_logs_is_split_by_log_first() {
     let mut rig = Rig { logs: 2, ..Rig::new() };
     let sizes =
         rig.round(|keys| keys.iter().any(|it| it % 2 == 0).then(|| Failure::transient("500")));
-    assert_eq!((sizes, rig.keys), (vec![20, 10, 10, 1, 1], (0..20).step_by(2).collect()));
+    rig.keys.sort_unstable();
+    assert_eq!(sizes[..5], [20, 10, 10, 1, 1]);
+    assert_eq!(rig.keys, Vec::from_iter((0..20).step_by(2)));
 }
 
 #[test]

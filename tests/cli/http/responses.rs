@@ -101,14 +101,14 @@ fn a_misconfigured_endpoint_is_an_outage_and_no_redirect_is_followed() {
 }
 
 #[test]
-fn the_breaker_is_on_when_many_keys_get_5xx() {
-    let server = Server::start(|it| status(if it.number < 23 { 500 } else { 200 }));
+fn no_key_is_parked_while_many_keys_get_5xx() {
+    let server = Server::start(|it| status(if it.number < 60 { 500 } else { 200 }));
     let folder = Folder::new();
     folder.append("log", (0..20).map(|key| Record::new(key.to_string(), "")));
     folder.write("c.toml", "retry_initial = \"1s\"");
     let ended = to_end(&folder, &server, "--park parked --attempts 2 --config c.toml");
-    assert!(ended.code == Some(0) && ended.err.contains("circuit breaker"), "{ended:?}");
-    assert_eq!((server.requests().len(), parked_keys(&folder).len()), (43, 0));
+    assert!(ended.code == Some(0) && ended.err.contains("may be degraded"), "{ended:?}");
+    assert_eq!((server.requests().len(), parked_keys(&folder).len()), (80, 0));
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn a_pattern_leaves_out_dead_letter_and_park_topics() {
     let found: Vec<_> = matching(".*").unwrap().iter().map(|log| log.info().name.clone()).collect();
     assert_eq!(found, ["copies", "empty", "eu"].map(|suffix| format!("{name}-{suffix}")));
     let error = matching("park.*").unwrap_err();
-    assert!(error.to_string().contains("dead-letter or park"), "{error}");
+    assert!(error.to_string().contains("only dead-letter, park"), "{error}");
 }
 
 #[test]
