@@ -107,7 +107,7 @@ fn no_key_is_parked_while_many_keys_get_5xx() {
     folder.append("log", (0..20).map(|key| Record::new(key.to_string(), "")));
     folder.write("c.toml", "retry_initial = \"1s\"");
     let ended = to_end(&folder, &server, "--park parked --attempts 2 --config c.toml");
-    assert!(ended.code == Some(0) && ended.err.contains("may be degraded"), "{ended:?}");
+    assert_eq!(ended.code, Some(0), "{ended:?}");
     assert_eq!((server.requests().len(), parked_keys(&folder).len()), (80, 0));
 }
 

@@ -66,9 +66,12 @@ impl Store {
 
     fn apply(&self, name: &str, value: Option<&str>) {
         let mut state = self.world.state();
-        state.events.push(Event::Entry(self.member, name.to_owned(), value.map(str::to_owned)));
-        let is_late_batch = value.is_some_and(|it| state.watch.is_late_batch(claim_of(name), it));
-        state.fired.extend(is_late_batch.then_some("batch result after the lease"));
+        if !is_note(name) {
+            state.events.push(Event::Entry(self.member, name.to_owned(), value.map(str::to_owned)));
+            let is_late_batch =
+                value.is_some_and(|it| state.watch.is_late_batch(claim_of(name), it));
+            state.fired.extend(is_late_batch.then_some("batch result after the lease"));
+        }
         let controls = &mut state.controls;
         match value {
             Some(value) => controls.entries.insert(name.to_owned(), value.to_owned()),
@@ -142,6 +145,12 @@ impl ControlStore for Store {
     }
 
     async fn put(&self, name: &str, value: Option<&str>) -> Result<(), Error> {
+        if is_note(name) {
+            self.hang_if_killed().await;
+            self.write(name, value).await?;
+            self.hang_if_killed().await;
+            return Ok(());
+        }
         let claim = claim_of(name);
         let is_new = !self.world.state().controls.entries.contains_key(name);
         let points = match value {
@@ -177,6 +186,11 @@ impl ControlStore for Store {
         })
         .await
     }
+}
+
+/// An owner notes beside a handover for how long it has waited.
+fn is_note(name: &str) -> bool {
+    name.ends_with(" waited")
 }
 
 /// An entry's name ends with its partition and its epoch.
