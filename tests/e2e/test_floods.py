@@ -9,7 +9,8 @@ import os
 import pytest
 from harness.floods import Flood
 
-FLOOD_S = int(os.environ.get("FLOOD_SECONDS", "60"))
+# A record that keeps failing is logged after about a minute.
+FLOOD_S = int(os.environ.get("FLOOD_SECONDS", "90"))
 BACKLOG = 50_000
 DELAY_MAX_S = 5
 # Longer than the bound, so that a failure shows by how much the bound was missed.

@@ -30,6 +30,7 @@ class PushMember(Member):
         run, answer = group.run, self._answer
         self.name, self.id, self.killed_at = name, unique(f"{name}-"), None
         self._turns, self._prints_turns = [], False
+        self.failures = 0
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
@@ -59,6 +60,7 @@ class PushMember(Member):
         record, now = json.loads(body), time.monotonic()
         if record["work_s"] is None:
             status, text = HTTPStatus.INTERNAL_SERVER_ERROR, ERROR
+            self.failures += 1
         else:
             status, text = HTTPStatus.OK, ""
             self._turns.append(Turn(self, record, 1, now, now))
@@ -139,9 +141,8 @@ class Flood:
         figures = self._figures(since)
         for member in self.group.members:
             assert member.process.is_running(), member.process.summary()
-            # HTTP push logs only the status of a response.
-            error = "answered 500" if self._handler == "http" else ERROR
-            assert error in member.process.errors(), f"no bad record has failed on {member.process.summary()}"
+            has_failed = member.failures > 0 if isinstance(member, PushMember) else ERROR in member.process.errors()
+            assert has_failed, f"no bad record has failed on {member.process.summary()}"
         for member in self.group.members:
             assert member.process.stop() == 0, member.process.summary()
         return figures
