@@ -44,7 +44,7 @@ impl CombinedHistory {
     }
 
     /// The same for a topic of Kafka's, where a group is a key in one partition. Its lives go on
-    /// beside each other, and somebody else joins what they write. Only a `pause` excuses a zombie.
+    /// beside each other, and the caller merges their histories. Only a `pause` excuses a zombie.
     #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn of_topic(out: &Path) -> io::Result<Self> {
         let options = Options { partition_scope: true, ..Options::default() };

@@ -13,7 +13,7 @@ use crate::config::KafkaOptions;
 use crate::support::errors::{code_of, error};
 
 pub(super) struct Created {
-    /// An error is retryable: the topic exists, so nobody needs to create it.
+    /// An error is retryable, because the topic exists.
     pub(super) log: Result<KafkaLog, Error>,
     /// What the brokers have accepted. `None` if another replica was first.
     pub(super) properties: Option<Properties>,
