@@ -254,7 +254,7 @@ fn a_commit_that_may_not_be_made_ends_the_run_and_says_why() {
         (Answer::RD_KAFKA_RESP_ERR_OFFSET_METADATA_TOO_LARGE, ErrorKind::TooLarge),
     ] {
         let cluster = Cluster::new(1);
-        let site = Site::mocked(&cluster, "denied", 1);
+        let site = Site::mocked(&cluster, "denied", 1).without_repeated_commits();
         let member = site.join("m1", QUICK);
         member.wait_for_partitions(1);
         cluster.faults().request_errors(Api::OffsetCommit, &[answer; 8]);

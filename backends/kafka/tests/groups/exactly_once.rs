@@ -51,6 +51,10 @@ impl Pipe {
         self
     }
 
+    fn without_repeated_commits(self) -> Self {
+        Self { site: self.site.without_repeated_commits(), ..self }
+    }
+
     /// The same for a member whose responses pass through `change`, with their request's type.
     fn behind(&self, change: impl Fn(Api, &mut [u8]) + Send + Sync + 'static) -> Self {
         let proxy = proxy(&broker(), move |request, response| {
@@ -182,6 +186,15 @@ fn refuse(api: Api, response: &mut [u8], answer: Answer) {
     response[at..at + 2].copy_from_slice(&(answer as i16).to_be_bytes());
 }
 
+/// Returns whether a response ends a transaction with outputs, which a repeated commit has not. Pass it every response.
+fn ends_outputs() -> impl Fn(Api) -> bool {
+    let has_outputs = AtomicBool::new(false);
+    move |api| {
+        has_outputs.fetch_or(api == Api::Produce, SeqCst);
+        api == Api::EndTxn && has_outputs.swap(false, SeqCst)
+    }
+}
+
 /// Once it is armed, the next response of one type and all later ones wait until the gate opens.
 #[derive(Clone, Default)]
 struct Freezer {
@@ -193,8 +206,10 @@ struct Freezer {
 impl Freezer {
     fn before(&self, pipe: &Pipe, step: Api) -> Pipe {
         let Self { is_armed, is_frozen, gate } = self.clone();
+        let ends_outputs = ends_outputs();
         let frozen = pipe.behind(move |api, _| {
-            is_frozen.fetch_or(api == step && is_armed.load(SeqCst), SeqCst);
+            let is_step = if step == Api::EndTxn { ends_outputs(api) } else { api == step };
+            is_frozen.fetch_or(is_step && is_armed.load(SeqCst), SeqCst);
             if is_frozen.load(SeqCst) {
                 gate.pass();
             }
@@ -367,8 +382,9 @@ fn a_revocation_during_a_slow_commit_evicts_no_member() {
     let pipe = Pipe::new("slow-commit").set("session.timeout.ms", 3000);
     let (pipe, freezer) = (pipe.set("max.poll.interval.ms", 3000), Freezer::default());
     let Freezer { is_armed, is_frozen, .. } = freezer.clone();
+    let ends_outputs = ends_outputs();
     let behind = pipe.behind(move |api, _| {
-        if api == Api::EndTxn && is_armed.swap(false, SeqCst) {
+        if ends_outputs(api) && is_armed.swap(false, SeqCst) {
             is_frozen.store(true, SeqCst);
             thread::sleep(Duration::from_millis(3500));
         }
@@ -418,7 +434,8 @@ fn handoffs_commit_outputs_with_their_offsets_under_every_protocol() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn an_aborted_transaction_is_sent_again_and_its_offsets_never_count() {
-    let (pipe, refusals) = (Pipe::new("aborted"), Arc::new(AtomicU32::new(0)));
+    let pipe = Pipe::new("aborted").without_repeated_commits();
+    let refusals = Arc::new(AtomicU32::new(0));
     let left = Arc::clone(&refusals);
     let behind = pipe.behind(move |api, response| {
         let counts = |left: u32| left.checked_sub(1);
@@ -440,11 +457,18 @@ fn an_aborted_transaction_is_sent_again_and_its_offsets_never_count() {
 }
 
 /// The last is an unknown outcome: the broker has committed, and the producer takes itself for fenced.
+const INVALID_PRODUCERS: [(Api, Answer); 3] = [
+    (Api::AddOffsetsToTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_ID_MAPPING),
+    (Api::TxnOffsetCommit, Answer::RD_KAFKA_RESP_ERR_INVALID_TXN_STATE),
+    (Api::EndTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH),
+];
+
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_producer_with_an_invalid_id_or_epoch_is_replaced() {
     let run = |(step, answer)| {
-        let (pipe, fails) = (Pipe::new("invalid"), Arc::new(AtomicBool::new(false)));
+        let pipe = Pipe::new("invalid").without_repeated_commits();
+        let fails = Arc::new(AtomicBool::new(false));
         let armed = Arc::clone(&fails);
         let behind = pipe.behind(move |api, response| {
             if api == step && armed.swap(false, SeqCst) {
@@ -465,20 +489,36 @@ fn a_producer_with_an_invalid_id_or_epoch_is_replaced() {
         pipe.finish([member]);
         assert_eq!(pipe.site.events.repeats(), 0, "{step:?}");
     };
-    let cases = [
-        (Api::AddOffsetsToTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_ID_MAPPING),
-        (Api::TxnOffsetCommit, Answer::RD_KAFKA_RESP_ERR_INVALID_TXN_STATE),
-        (Api::EndTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH),
-    ];
-    thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || run(case))));
+    thread::scope(|scope| INVALID_PRODUCERS.map(|case| _ = scope.spawn(move || run(case))));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_producer_that_fails_in_a_repeated_commit_is_replaced() {
+    let run = |(step, answer)| {
+        let (pipe, fails) = (Pipe::new("invalid-idle"), Arc::new(AtomicBool::new(false)));
+        let armed = Arc::clone(&fails);
+        let behind = pipe.behind(move |api, response| {
+            if api == step && armed.swap(false, SeqCst) {
+                refuse(api, response, answer);
+            }
+        });
+        let member = behind.join("m1");
+        pipe.fill(5);
+        pipe.expect(|_| true);
+        member.wait("the commit", |handle| handle.counts().outputs_sent == 10 * KEYS as u64);
+        fails.store(true, SeqCst);
+        member.wait("a repeated commit", |_| !fails.load(SeqCst));
+        pipe.fill(5);
+        pipe.finish([member]);
+    };
+    thread::scope(|scope| INVALID_PRODUCERS.map(|case| _ = scope.spawn(move || run(case))));
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_fenced_producer_stops_no_member_and_repeats_no_handler() {
-    // With a short session, a repeated commit could meet the fence first.
-    let pipe =
-        Pipe::new("fenced").set("group.instance.id", "one").set("session.timeout.ms", 300_000);
+    let pipe = Pipe::new("fenced").set("group.instance.id", "one").without_repeated_commits();
     let member = pipe.join("m1");
     pipe.fill(5);
     pipe.expect(|_| true);

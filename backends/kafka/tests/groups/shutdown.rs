@@ -38,7 +38,7 @@ fn a_shutdown_without_brokers_takes_drain_within_and_logs_little() {
 #[test]
 fn the_last_commit_waits_for_a_rebalance_even_with_a_short_drain() {
     let cluster = Cluster::new(1);
-    let site = Site::mocked(&cluster, "rebalancing", 1).set("session.timeout.ms", 45_000);
+    let site = Site::mocked(&cluster, "rebalancing", 1).without_repeated_commits();
     let builder = site.builder("m1").commit_every(PATIENCE).drain_within(QUICK);
     let member = site.run(builder, |_| async {});
     for records in 1..=2 {

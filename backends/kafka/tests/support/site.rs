@@ -160,6 +160,12 @@ impl Site {
         self
     }
 
+    /// A member repeats a commit after a ninth of its session, and that repeat could meet a fault that is meant for
+    /// another commit. With this session, which is the longest that all brokers allow, it needs 33 idle seconds.
+    pub(crate) fn without_repeated_commits(self) -> Self {
+        self.set("session.timeout.ms", 300_000)
+    }
+
     pub(crate) fn protocol(mut self, protocol: Protocol) -> Self {
         self.protocol = protocol;
         if protocol == Protocol::Consumer {
