@@ -3,19 +3,23 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::executor::block_on;
 use procession_core::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Key, Offset, OffsetStore,
-    Progress, Record, Turn,
+    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Key, Log, Offset, OffsetStore,
+    Partition, Progress, Record, Turn,
 };
-use procession_kafka::KafkaLog;
+use procession_kafka::{KafkaLog, Protocol};
 use procession_memory::MemoryStore;
 
-use crate::support::{Admin, Cluster, Member, PATIENCE, Site, Step, sleep};
+use crate::support::{
+    Admin, Cluster, Member, PATIENCE, Site, Step, broker, broker_has, proxy, sleep,
+};
+use crate::{Gate, QUICK, revoked};
 
 thread_local! {
     /// As the context of a runtime: only the threads that run consumers are in it.
@@ -107,7 +111,7 @@ fn what_is_finished_is_committed_to_a_store_of_the_user_before_a_partition_is_le
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
-    let brokers = crate::support::broker();
+    let brokers = broker();
     let site = Site::new(&brokers, "kept", 1);
     let database = Database::default();
     let run = |log: &KafkaLog| {
@@ -131,7 +135,7 @@ fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_new_store_continues_from_copied_progress_and_is_refused_without_it() {
     AT_HOME.set(true);
-    let site = Site::new(&crate::support::broker(), "moved", 1);
+    let site = Site::new(&broker(), "moved", 1);
     let fill = |records| site.append(0, (0..records).map(|n: u32| Record::new("a", n.to_string())));
     let log = site.log();
     let subscribe = || log.subscribe(&*site.subscription).until_end();
@@ -152,7 +156,7 @@ fn a_new_store_continues_from_copied_progress_and_is_refused_without_it() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_with_its_own_store_leaves_the_progress_in_its_group_as_it_is() {
-    let site = Site::new(&crate::support::broker(), "beside", 1);
+    let site = Site::new(&broker(), "beside", 1);
     let fill = |records| site.append(0, (0..records).map(|n: u32| Record::new("a", n.to_string())));
     let start = |store: MemoryStore| site.run(site.builder("own").store(store), |_| async {});
     fill(10);
@@ -171,4 +175,132 @@ fn a_member_with_its_own_store_leaves_the_progress_in_its_group_as_it_is() {
     block_on(sleep(Duration::from_secs(2)));
     member.leave();
     assert_eq!(site.committed(1), before);
+}
+
+/// One member's connection to a store that ignores the names of subscriptions.
+#[derive(Clone, Debug)]
+struct Connection {
+    store: MemoryStore,
+    /// Commits wait while this is set.
+    is_cut: Arc<AtomicBool>,
+}
+
+impl Connection {
+    fn to(store: &MemoryStore) -> Self {
+        Self { store: store.clone(), is_cut: Arc::default() }
+    }
+
+    fn unnamed(key: &Key) -> Key {
+        Key { subscription: "any".into(), ..key.clone() }
+    }
+}
+
+#[async_trait]
+impl OffsetStore for Connection {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        self.store.claim(&Self::unnamed(key), floor, start).await
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        while self.is_cut.load(SeqCst) {
+            sleep(QUICK).await;
+        }
+        let keys: Vec<_> = batch.iter().map(|commit| Self::unnamed(commit.key)).collect();
+        let batch = batch.iter().zip(&keys).map(|(commit, key)| Commit { key, ..*commit });
+        self.store.commit(&Vec::from_iter(batch)).await
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        self.store.list().await
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.store.forget(&Self::unnamed(key)).await
+    }
+}
+
+/// Under KIP-848, a member that is cut off does not notice its eviction, so the store's refusal comes first.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_that_was_cut_off_and_fenced_by_its_store_rejoins_without_fencing_the_owner() {
+    if !broker_has("KIP-848", [4, 0]) {
+        return;
+    }
+    let site = Site::new(&broker(), "fenced", 1).protocol(Protocol::Consumer);
+    let (store, gate, is_cut) =
+        (MemoryStore::new(), Gate::default(), Arc::new(AtomicBool::new(false)));
+    let (holds, inside) = (Arc::clone(&is_cut), gate.clone());
+    let remote = site.clone().through(proxy(&broker(), move |_, _| {
+        if holds.load(SeqCst) {
+            inside.pass();
+        }
+    }));
+    let connection = Connection::to(&store);
+    let store_is_cut = Arc::clone(&connection.is_cut);
+    let first = site.run(remote.builder("m1").store(connection.clone()), move |turn| {
+        store_is_cut.fetch_or(turn.offset() == Offset::ZERO, SeqCst);
+        async {}
+    });
+    site.events.wait_for(site.fill(1, 1));
+    is_cut.store(true, SeqCst);
+    let second = site.run(site.builder("m2").store(Connection::to(&store)), |_| async {});
+    second.wait("the repeat", |handle| handle.counts().records_done == 1);
+
+    connection.is_cut.store(false, SeqCst);
+    first.wait("the refusal", |handle| handle.partitions().is_empty());
+    gate.open();
+    first.wait("its return", |handle| handle.health().ready);
+    site.events.wait_for(1 + site.fill(1, 1));
+    assert_eq!(second.leave().records_done, 2);
+    site.events.wait_for(2 + site.fill(1, 1));
+    assert_eq!(first.leave().records_done, 2);
+    assert_eq!(revoked(&site.events.steps()), 3);
+}
+
+/// The claim of an evicted member can reach the store after that of the next owner.
+#[test]
+fn an_owner_that_a_late_claim_has_fenced_claims_its_partition_again() {
+    let cluster = Cluster::new(1);
+    let (site, store) = (Site::mocked(&cluster, "late", 1), MemoryStore::new());
+    let member = site.run(site.builder("m1").store(store.clone()), |_| async {});
+    member.wait_for_partitions(1);
+    let (subscription, log) = (site.subscription.as_str().into(), site.log().info().uuid);
+    let key = Key { subscription, log, partition: Partition::new(0) };
+    block_on(store.claim(&key, Epoch::FIRST, None)).unwrap();
+    site.fill(2, 5);
+    member.wait("the commit of all records", |_| {
+        block_on(store.read(&key)).unwrap().is_some_and(|progress| progress.next.get() == 10)
+    });
+    member.leave();
+}
+
+#[test]
+fn one_of_two_consumer_groups_that_share_their_progress_stops() {
+    let cluster = Cluster::new(1);
+    let (site, store) = (Site::mocked(&cluster, "shared", 1), MemoryStore::new());
+    let members = ["one", "other"].map(|name| {
+        let mut site = site.clone();
+        site.subscription = name.to_owned();
+        site.run(site.builder(name).store(Connection::to(&store)), |_| async {})
+    });
+    let (log, deadline) = (site.log(), Instant::now() + PATIENCE);
+    while !members.iter().any(Member::has_ended) {
+        assert!(Instant::now() < deadline, "both still run");
+        site.fill_by(&log, 1, 1);
+    }
+    let errors = members.into_iter().filter_map(|member| {
+        member.handle.request_shutdown();
+        member.end().err()
+    });
+    let errors: Vec<_> = errors.collect();
+    assert!(!errors.is_empty());
+    for error in errors {
+        assert_eq!(error.kind(), ErrorKind::Fenced, "{error}");
+        assert!(error.to_string().contains("must share a membership"), "{error}");
+    }
 }

@@ -361,6 +361,10 @@ impl Member {
         self.end().unwrap()
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.thread.is_finished()
+    }
+
     /// What it ends with, by itself or because it was asked to.
     #[track_caller]
     pub(crate) fn end(self) -> Result<Summary, Error> {

@@ -67,6 +67,11 @@ impl Writes {
         self.repeat_at
     }
 
+    /// The member needs a stored commit before the next repeat is due.
+    pub(crate) const fn repeat_now(&mut self) {
+        self.repeat_at = Duration::ZERO;
+    }
+
     /// A repeat has failed, or could not be sent.
     pub(crate) fn back_off(&mut self, session: Session, now: Duration) {
         self.repeat_at = now + session.timeout / 32;

@@ -263,6 +263,7 @@ impl PollLoop {
         let (is_stored, now) = (answers.values().any(Result::is_ok), clock::now());
         if is_stored {
             self.lease.committed(id, now);
+            self.confirm_fenced(id);
         }
         // Kafka stores the commits of a member that its group waits for. With a broker that refuses them, only
         // heartbeats can count during a drain.

@@ -133,8 +133,9 @@ impl PollLoop {
     /// A commit that this library reads as "no progress". Its offset follows the consumer, or Kafka's tools would
     /// report a growing lag.
     fn placeholder(&self, partition: PartitionId, stored: CommitMetadata) -> Option<(i64, String)> {
-        let (claim, _) = self.buffers.position(partition)?;
-        let offset = self.inlet.needs_from(claim)?;
+        let (claim, position) = self.buffers.position(partition)?;
+        let is_fenced = self.fences.is_waiting(partition);
+        let offset = self.inlet.needs_from(claim).or_else(|| is_fenced.then_some(position))?;
         let metadata = CommitMetadata { epoch: stored.epoch.max(Some(claim.epoch)), ..stored };
         let origin = self.join_config.uuids[partition.log.get() as usize].into();
         let text = metadata.encode(offset, origin, self.join_config.options.progress_bytes_max);
