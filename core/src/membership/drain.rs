@@ -1,6 +1,6 @@
 //! Waiting for running turns to end before a partition is given up.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -79,7 +79,8 @@ pub(crate) struct DrainState {
 
 #[derive(Default)]
 struct Inner {
-    pending: HashSet<PartitionId>,
+    /// Sorted, because a simulation replays only if partitions expire in a fixed order.
+    pending: BTreeSet<PartitionId>,
     drained: Vec<Drained>,
     waker: Option<Waker>,
 }
@@ -159,7 +160,7 @@ impl Drain {
     fn expire(&mut self) {
         self.expired = true;
         let pending = self.state.lock().pending.clone();
-        for partition in ascending(pending) {
+        for partition in pending {
             let drained = self.source.expire(partition);
             if drained.open == 0 {
                 self.state.report(drained);
@@ -170,18 +171,11 @@ impl Drain {
     fn finish(&self) -> Vec<Drained> {
         let late = std::mem::take(&mut self.state.lock().pending);
         let expired: Vec<Drained> =
-            ascending(late).into_iter().map(|partition| self.source.expire(partition)).collect();
+            late.into_iter().map(|partition| self.source.expire(partition)).collect();
         let mut drained = std::mem::take(&mut self.state.lock().drained);
         drained.extend(expired);
         drained
     }
-}
-
-/// A simulation replays only if partitions expire in a fixed order.
-fn ascending(partitions: HashSet<PartitionId>) -> Vec<PartitionId> {
-    let mut partitions: Vec<_> = partitions.into_iter().collect();
-    partitions.sort_unstable();
-    partitions
 }
 
 impl Future for Drain {
