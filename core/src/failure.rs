@@ -457,6 +457,12 @@ impl Failure {
         self.symptoms.is_timeout
     }
 
+    /// Whether it says more about the dependency than about a record.
+    #[must_use]
+    pub const fn shows_outage(&self) -> bool {
+        self.is_unavailable() || self.is_unanswered() || self.is_timeout()
+    }
+
     /// See [`unanswered`](Self::unanswered).
     #[must_use]
     pub const fn is_unanswered(&self) -> bool {

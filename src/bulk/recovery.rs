@@ -163,10 +163,9 @@ impl Histories {
 
 /// Whether the failure could be a bad record's as well as the sink's, and a repeat costs only a call.
 const fn is_plain(failure: &Failure) -> bool {
-    let is_of_sink = failure.is_unavailable() || failure.is_unanswered() || failure.is_timeout();
     matches!(failure.class(), Class::Transient)
         && failure.delay().is_none()
-        && !(is_of_sink || failure.is_of_record() || failure.is_bug())
+        && !(failure.shows_outage() || failure.is_of_record() || failure.is_bug())
 }
 
 fn key_of(turn: &Turn) -> u64 {

@@ -23,9 +23,7 @@ impl Search {
 
     /// A first attempt that started at `since` has failed. Returns whether the next untried key may take its place.
     pub(super) fn frees_place(&mut self, since: Instant, failure: &Failure, now: Instant) -> bool {
-        let shows_outage =
-            failure.is_unavailable() || failure.is_unanswered() || failure.is_timeout();
-        if shows_outage || self.places == 0 {
+        if failure.shows_outage() || self.places == 0 {
             return false;
         }
         let cost = now.saturating_duration_since(since) / self.places;
