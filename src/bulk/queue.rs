@@ -140,9 +140,10 @@ struct LaneKey {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum LaneKind {
     New,
-    /// The parts of failed bulks. They have twice the places, because one part of each bulk may hang.
+    /// The parts of failed bulks. They have twice the places, because one part of each bulk may hang. First retries run
+    /// here too, so that a good record does not wait behind the retries of a flood.
     Split,
-    /// Turns that have failed by themselves.
+    /// The other turns that have failed by themselves.
     Retry,
 }
 
@@ -208,8 +209,10 @@ impl Queue {
             (self.limits, self.histories.of(&turn));
         let records = if counts_records { turn.record_count() } else { 0 };
         let kind = match history {
-            History { has_failed: true, .. } => LaneKind::Retry,
-            History { turns_max: Some(_), .. } => LaneKind::Split,
+            History { has_failed: true, .. } if turn.attempt() != 2 => LaneKind::Retry,
+            History { has_failed: true, .. } | History { turns_max: Some(_), .. } => {
+                LaneKind::Split
+            }
             History { .. } => LaneKind::New,
         };
         let key = LaneKey { tenant, kind };
