@@ -1,5 +1,6 @@
 //! Runs statements on the pool's runtime, so that their futures work on any executor.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use procession_core::{Error, ErrorKind, LogUuid};
 use procession_sql::backend::{KeptConnection, Running, message, on_connection, sleep, spawn};
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{
-    Arguments, AssertSqlSafe, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type,
+    Arguments, AssertSqlSafe, Connection, Decode, Encode, Executor, PgConnection, PgPool, Postgres,
+    Row, Type,
 };
 
 /// Above the 10 s for which the functions wait for a lock, so that such a wait gets its own error.
@@ -65,8 +67,9 @@ struct Dedicated {
 /// A statement with its parameters.
 #[derive(Clone)]
 pub(crate) struct Statement {
-    sql: &'static str,
-    arguments: Result<PgArguments, String>,
+    sql: Cow<'static, str>,
+    /// `None` if the values are in the text.
+    arguments: Option<Result<PgArguments, String>>,
 }
 
 /// The error of one attempt.
@@ -293,14 +296,23 @@ impl std::fmt::Debug for Db {
 
 impl Statement {
     pub(crate) fn new(sql: &'static str) -> Self {
-        Self { sql, arguments: Ok(PgArguments::default()) }
+        Self { sql: sql.into(), arguments: Some(Ok(PgArguments::default())) }
+    }
+
+    /// A statement that takes one round trip, also on a new connection and under a stricter isolation level. It has no
+    /// parameters, and its rows are in text format.
+    pub(crate) fn unprepared(sql: &str) -> Self {
+        // The statements of one message are one transaction. sqlx decodes only hexadecimal bytes.
+        let settings =
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL bytea_output = hex";
+        Self { sql: format!("{settings}; {sql}").into(), arguments: None }
     }
 
     pub(crate) fn bind<'a>(mut self, value: impl Encode<'a, Postgres> + Type<Postgres>) -> Self {
-        if let Ok(arguments) = &mut self.arguments
+        if let Some(Ok(arguments)) = &mut self.arguments
             && let Err(error) = arguments.add(value)
         {
-            self.arguments = Err(error.to_string());
+            self.arguments = Some(Err(error.to_string()));
         }
         self
     }
@@ -312,9 +324,12 @@ impl Statement {
         schema: Schema,
         is_strict: bool,
     ) -> sqlx::Result<Vec<PgRow>> {
-        let arguments = self.arguments.map_err(|error| sqlx::Error::Encode(error.into()))?;
-        let sql = schema.qualify(self.sql);
+        let sql = schema.qualify(&self.sql);
         let _running = Running(sql.clone().into());
+        let Some(arguments) = self.arguments else {
+            return connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))).await;
+        };
+        let arguments = arguments.map_err(|error| sqlx::Error::Encode(error.into()))?;
         let query = sqlx::query_with(AssertSqlSafe(sql), arguments);
         if !is_strict {
             return query.fetch_all(connection).await;

@@ -8,6 +8,8 @@ use procession_core::Error;
 use sqlx::{PgConnection, PgPool, Postgres};
 
 pub use crate::abandoned::within_or_cancel;
+use crate::lingering::Checkout;
+pub use crate::round_trip::note as note_round_trip;
 pub use crate::running::Running;
 pub use crate::runtime::{sleep, spawn, timeout};
 use crate::session::Session;
@@ -27,19 +29,20 @@ pub async fn on_connection<T: 'static>(
     limit: Duration,
     statements: impl for<'a> FnOnce(&'a mut PgConnection) -> BoxFuture<'a, sqlx::Result<T>> + Send,
 ) -> sqlx::Result<sqlx::Result<T>> {
-    let mut session = Session::acquire(pool).await?;
-    Ok(session.run_within(limit, statements).await)
+    let mut checkout = Checkout::acquire(pool).await?;
+    let result = checkout.session.run_within(limit, statements).await;
+    if result.is_ok() {
+        checkout.linger(pool);
+    }
+    Ok(result)
 }
 
-/// Keeps a connection between statements, which saves the two pings of each checkout from the pool. Nothing else may
+/// Keeps a connection for its pool's `max_lifetime`, which saves the two pings of each checkout. Nothing else may
 /// use that pool. Callers must retry a failed statement, because the connection may have broken unnoticed.
 #[derive(Debug, Default)]
 pub struct KeptConnection(Mutex<Option<(Session<Postgres>, Instant)>>);
 
 impl KeptConnection {
-    /// After this time the connection passes through its pool again, whose hooks and lifetime then apply.
-    const KEEP_FOR: Duration = Duration::from_secs(10);
-
     /// Takes the connection for the next statement, which usually means a login.
     ///
     /// # Errors
@@ -61,7 +64,8 @@ impl KeptConnection {
         statements: impl for<'a> FnOnce(&'a mut PgConnection) -> BoxFuture<'a, sqlx::Result<T>> + Send,
     ) -> sqlx::Result<sqlx::Result<T>> {
         let slot = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = slot().take().filter(|(_, since)| since.elapsed() < Self::KEEP_FOR);
+        let lifetime = pool.options().get_max_lifetime().unwrap_or(Duration::MAX);
+        let kept = slot().take().filter(|(_, since)| since.elapsed() < lifetime);
         let (mut session, since) = match kept {
             Some(kept) => kept,
             None => (Session::acquire(pool).await?, Instant::now()),

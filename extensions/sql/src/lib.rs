@@ -18,8 +18,11 @@ pub mod backend;
 mod database;
 mod errors;
 mod inbox;
+#[cfg(feature = "postgres")]
+mod lingering;
 mod outbox;
 mod reconcile;
+mod round_trip;
 mod running;
 mod runtime;
 mod schema;

@@ -5,7 +5,7 @@
 
 use std::future::{Ready, ready};
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures_intrusive::sync::SharedSemaphoreReleaser;
@@ -15,11 +15,12 @@ use sqlx::pool::PoolConnection;
 use crate::abandoned::within_or_cancel;
 use crate::database::{Database, Dialect};
 use crate::errors::{Damage, damage};
+use crate::round_trip;
 use crate::runtime::{spawn, timeout};
 
 /// Above the 10 s for which this crate's statements wait for a lock, so that such a wait gets its own error.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long an idle connection may take to answer the pool's ping.
+/// How long an idle connection may take to answer the pool's ping, beyond two of its last round trips.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A place in a relay's limits on connections.
@@ -86,13 +87,13 @@ impl<DB: Database> Session<DB> {
 
 impl<DB: Database> Drop for Session<DB> {
     fn drop(&mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
+        let Some(connection) = self.connection.take() else { return };
         match self.permit.take() {
             // Otherwise the next statement would open another connection while this one is on its way back.
             Some(permit) if self.damage == Damage::None => {
-                let returning = connection.return_to_pool();
+                let returning = give_back(self.pool.clone(), connection);
                 spawn(async move {
-                    timeout(STATEMENT_TIMEOUT, returning).await;
+                    returning.await;
                     drop(permit);
                 });
             }
@@ -105,7 +106,7 @@ impl<DB: Database> Drop for Session<DB> {
 pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
     if DB::DIALECT == Dialect::Postgres && pool.num_idle() > 0 {
         // Dropping the future closes the connection that it pings.
-        match timeout(PING_TIMEOUT, pool.acquire()).await {
+        match timeout(PING_TIMEOUT + 2 * round_trip::of(pool), pool.acquire()).await {
             Some(result) => return result,
             None => close_idle(pool),
         }
@@ -116,20 +117,32 @@ pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolC
 /// Returns a connection to the pool, or closes it.
 pub(crate) fn release<DB: Database>(
     pool: &Pool<DB>,
-    mut connection: PoolConnection<DB>,
+    connection: PoolConnection<DB>,
     damage: Damage,
 ) {
     match (damage, DB::DIALECT) {
         (Damage::None, Dialect::Sqlite) => drop(connection),
-        (Damage::None, Dialect::Postgres) => {
-            spawn(timeout(STATEMENT_TIMEOUT, connection.return_to_pool()));
-        }
+        (Damage::None, Dialect::Postgres) => spawn(give_back(pool.clone(), connection)),
         (Damage::Connection | Damage::Pool, _) => {
             // First, so that a task that waits for this connection does not get an idle one.
             if damage == Damage::Pool {
                 close_idle(pool);
             }
             drop(connection.detach());
+        }
+    }
+}
+
+/// The pool pings the connection first, which measures a round trip.
+fn give_back<DB: Database>(
+    pool: Pool<DB>,
+    mut connection: PoolConnection<DB>,
+) -> impl Future<Output = ()> + Send + 'static {
+    let returning = connection.return_to_pool();
+    async move {
+        let began = Instant::now();
+        if timeout(STATEMENT_TIMEOUT, returning).await.is_some() {
+            round_trip::note(&pool, began.elapsed());
         }
     }
 }

@@ -61,7 +61,10 @@ pub(crate) async fn end(
     partition: Partition,
     at: Position,
 ) -> Result<Option<Offset>, Error> {
-    let offsets = find(shared, shared.refresh_what_fits().await?, at).await?;
+    // A refresh moves no earliest offset, but may show a new partition.
+    let is_known = at == Position::Earliest && partition.get() < shared.layout().1.get();
+    let ends = if is_known { Vec::new() } else { shared.refresh_what_fits().await? };
+    let offsets = find(shared, ends, at).await?;
     Ok(offsets.get(partition.get() as usize).copied())
 }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind};
-use procession_sql::backend::sleep;
+use procession_sql::backend::{note_round_trip, sleep};
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
@@ -37,7 +37,7 @@ async fn run(pool: Db, mut added: mpsc::UnboundedReceiver<Weak<Shared>>) {
         let new = std::iter::from_fn(|| added.try_recv().ok());
         watched.extend(new.map(|log| Watched { log, failing: None }));
         watched.retain(|it| it.log.strong_count() > 0);
-        if step(&db, &mut watched).await {
+        if step(&pool, &db, &mut watched).await {
             changed_at = Some(Instant::now());
         }
         let idle = changed_at.map_or(Duration::MAX, |at| at.elapsed());
@@ -46,7 +46,7 @@ async fn run(pool: Db, mut added: mpsc::UnboundedReceiver<Weak<Shared>>) {
 }
 
 /// Reads the state of each log that has changed, and returns whether there was one.
-async fn step(db: &Db, watched: &mut [Watched]) -> bool {
+async fn step(pool: &Db, db: &Db, watched: &mut [Watched]) -> bool {
     let now = Instant::now();
     let due = watched.iter_mut().filter(|it| it.failing.as_ref().is_none_or(|(_, at)| *at <= now));
     let mut due: Vec<_> = due.filter_map(|it| Some((it.log.upgrade()?, it))).collect();
@@ -58,6 +58,10 @@ async fn step(db: &Db, watched: &mut [Watched]) -> bool {
     let rows = db.run("wait for records".to_owned(), statement.bind(ids).bind(ticks));
     let changed: Result<Vec<i32>, Error> =
         rows.await.and_then(|rows| rows.iter().map(|row| column(row, 0)).collect());
+    if changed.is_ok() {
+        // The pool must learn of a slow network before its next ping times out.
+        note_round_trip(pool.pool(), now.elapsed());
+    }
     for (number, (log, watched)) in (1..).zip(&mut due) {
         let result = match &changed {
             Ok(changed) if changed.contains(&number) => log.try_poll(db).await,

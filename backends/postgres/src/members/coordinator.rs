@@ -12,14 +12,10 @@ use tokio::sync::Notify;
 
 use super::heartbeat::{Heartbeat, Renew};
 use super::rows::{each, leaseholder, text};
+use super::statements;
 use crate::db::{Db, Statement};
 use crate::history::Claims;
 
-/// The heartbeat binds the last parameter.
-const RENEW: &str = "SELECT id, name, process, is_leaving, left_ms, logs::TEXT[], counts, held_logs::TEXT[], held_partitions,
-        origin, started_us
-    FROM procession_log_renew_with($1, $2, $3, $4, $5, $6, $7, $8, $9::TEXT[]::UUID[], $10, $11::TEXT[]::UUID[], $12, $13, $14),
-        procession_log_here()";
 const LIST: &str = "SELECT id, name, process, is_leaving, left_ms, logs::TEXT[], counts, held_logs::TEXT[], held_partitions
     FROM procession_log_leaseholders($1) WHERE logs && $2::TEXT[]::UUID[] ORDER BY name, id";
 
@@ -57,29 +53,6 @@ impl DbCoordinator {
         let (db, due) = (db.clone(), Arc::default());
         Ok(Self { db, heartbeat, due, claims, lease, author, logs, sequence, joined })
     }
-
-    fn statement(
-        &self,
-        subscription: &str,
-        member: &Leaseholder,
-        wanted: &[(LogUuid, Partition)],
-    ) -> Statement {
-        let listed = [member.partitions.as_slice(), wanted].concat();
-        Statement::new(RENEW)
-            .bind(subscription.as_bytes())
-            .bind(member.id.cast_signed())
-            .bind(self.author)
-            .bind(self.sequence.fetch_add(1, Ordering::Relaxed))
-            .bind(i64::try_from(member.lease.as_millis()).unwrap_or(i64::MAX))
-            .bind(member.name.as_bytes())
-            .bind(i64::from(member.process))
-            .bind(member.is_leaving)
-            .bind(each(&member.logs, |(log, _)| text(*log)))
-            .bind(each(&member.logs, |(_, count)| count.get().cast_signed()))
-            .bind(each(&listed, |(log, _)| text(*log)))
-            .bind(each(&listed, |(_, partition)| partition.get().cast_signed()))
-            .bind((0..listed.len()).map(|at| at >= member.partitions.len()).collect::<Vec<_>>())
-    }
 }
 
 #[async_trait]
@@ -94,14 +67,14 @@ impl Coordinator for DbCoordinator {
         if self.is_closed() {
             return Err(Error::new(ErrorKind::Closed, operation).with_hint("the pool is closed"));
         }
-        let request = Renew {
-            operation: operation.clone(),
+        let renewal = statements::Renewal {
             subscription: subscription.to_owned(),
             member: member.clone(),
-            wants_more: !wanted.is_empty(),
-            statement: self.statement(subscription, member, wanted),
-            due: Arc::clone(&self.due),
+            wanted: wanted.to_vec(),
+            author: self.author,
+            sequence: self.sequence.fetch_add(1, Ordering::Relaxed),
         };
+        let request = Renew { operation: operation.clone(), renewal, due: Arc::clone(&self.due) };
         let answer = self.heartbeat.renew(request).await?;
         if answer.history.is_some_and(|now| self.claims.have_ended(&member.partitions, &now)) {
             return Err(Error::new(ErrorKind::Fenced, operation).with_hint(
@@ -113,9 +86,7 @@ impl Coordinator for DbCoordinator {
 
     async fn leave(&self, subscription: &str, member: u64) -> Result<(), Error> {
         self.joined.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let statement = Statement::new("SELECT procession_log_leave($1, $2)")
-            .bind(subscription.as_bytes())
-            .bind(member.cast_signed());
+        let statement = statements::leave(subscription, member);
         let operation = format!("leave subscription \"{subscription}\"");
         self.heartbeat.leave(operation, member, statement, self.lease).await
     }

@@ -6,26 +6,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
-use futures::future::select_all;
-use procession_core::{Error, ErrorKind, Leaseholder};
-use procession_sql::backend::within_or_cancel;
+use procession_core::{Error, Leaseholder};
 use sqlx::postgres::PgRow;
 use tokio::sync::{Notify, mpsc};
 
 use super::beats::Beats;
-use super::pace::{Pace, login_every};
+use super::connection::Connection;
 use super::rows::{COLUMNS, leaseholder};
-use crate::db::{Db, Statement, column, runtime_gone, signed};
+use super::statements::{self, Renewal};
+use crate::db::{Db, Statement, column, runtime_gone};
 use crate::history::History;
 use crate::per_pool::PerPool;
-
-/// How many logins may run at once.
-const LOGINS_MAX: u32 = 3;
-
-const BEAT: &str = "SELECT (member).id, (member).name, (member).process, (member).is_leaving, (member).left_ms,
-        (member).logs::TEXT[], (member).counts, (member).held_logs::TEXT[], (member).held_partitions,
-        origin, started_us, subscription, heartbeat
-    FROM procession_log_beat($1, $2, $3), procession_log_here()";
 
 static HEARTBEATS: PerPool<Heartbeat> = PerPool::new();
 
@@ -34,11 +25,8 @@ pub(super) struct Heartbeat(mpsc::UnboundedSender<Request>);
 
 pub(super) struct Renew {
     pub(super) operation: String,
-    pub(super) subscription: String,
-    pub(super) member: Leaseholder,
-    pub(super) wants_more: bool,
-    /// Runs unless a beat stands for it. Its last parameter is the heartbeat's id, and is not bound yet.
-    pub(super) statement: Statement,
+    /// Runs unless a beat stands for it.
+    pub(super) renewal: Renewal,
     /// Makes the member renew now.
     pub(super) due: Arc<Notify>,
 }
@@ -64,12 +52,8 @@ enum Request {
 }
 
 struct Task {
-    /// The application's pool.
-    pool: Db,
-    /// The heartbeat's own connection.
-    db: Option<Db>,
+    connection: Connection,
     beats: Beats,
-    pace: Pace,
     due: HashMap<u64, Arc<Notify>>,
     /// The renewals for which the next beat stands.
     waiting: Vec<(Box<Renew>, Reply<Answer>)>,
@@ -120,10 +104,8 @@ impl Heartbeat {
 impl Task {
     fn new(pool: Db) -> Self {
         Self {
-            pool,
-            db: None,
+            connection: Connection::new(pool),
             beats: Beats::new(),
-            pace: Pace::default(),
             due: HashMap::new(),
             waiting: Vec::new(),
         }
@@ -148,13 +130,13 @@ impl Task {
         let mut missing: HashSet<_> = self.beats.others(Instant::now()).collect();
         let mut queued: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
         for (renew, _) in &self.waiting {
-            missing.remove(&renew.member.id);
+            missing.remove(&renew.renewal.member.id);
         }
         for request in &queued {
             missing.remove(&request.member());
         }
         missing.iter().filter_map(|id| self.due.get(id)).for_each(|due| due.notify_waiters());
-        let until = tokio::time::Instant::now() + self.pace.gather();
+        let until = tokio::time::Instant::now() + self.connection.pace().gather();
         while !missing.is_empty()
             && let Ok(Some(request)) = tokio::time::timeout_at(until, requests.recv()).await
         {
@@ -169,15 +151,15 @@ impl Task {
     async fn take(&mut self, request: Request) {
         match request {
             Request::Renew(renew, reply)
-                if !renew.wants_more && self.beats.covers(&renew.member) =>
+                if renew.renewal.wanted.is_empty() && self.beats.covers(&renew.renewal.member) =>
             {
                 self.waiting.push((renew, reply));
             }
             Request::Renew(renew, reply) => _ = reply.send(self.renew_alone(*renew).await),
             Request::Leave { operation, member, statement, lease, reply } => {
                 self.due.remove(&member);
-                self.waiting.retain(|(renew, _)| renew.member.id != member);
-                let result = self.run(operation, statement, lease).await;
+                self.waiting.retain(|(renew, _)| renew.renewal.member.id != member);
+                let result = self.connection.run(&operation, statement, lease).await;
                 if result.is_ok() {
                     self.beats.left(member);
                 }
@@ -187,39 +169,39 @@ impl Task {
     }
 
     async fn renew_alone(&mut self, renew: Renew) -> Result<Answer, Error> {
-        let Renew { operation, member, wants_more, statement, due, .. } = renew;
+        let Renew { operation, renewal, due } = renew;
+        let member = &renewal.member;
         self.due.insert(member.id, due);
         let sent_at = Instant::now();
-        self.beats.attach(&member, sent_at);
-        let rows = self.run(operation, statement.bind(self.beats.id()), member.lease).await?;
+        self.beats.attach(member, sent_at);
+        let statement = statements::renew(&renewal, self.beats.id());
+        let rows = self.connection.run(&operation, statement, member.lease).await?;
         let mut answer = Answer::default();
         rows.iter().try_for_each(|row| answer.add(row))?;
-        self.beats.answered(&member, !wants_more, sent_at, Instant::now());
+        self.beats.answered(member, renewal.wanted.is_empty(), sent_at, Instant::now());
         Ok(answer)
     }
 
     /// Answers the waiting renewals.
     async fn beat(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
-        let Some(lease) = waiting.iter().map(|(it, _)| it.member.lease).min() else { return };
-        let names: HashSet<_> = waiting.iter().map(|(it, _)| it.subscription.as_bytes()).collect();
-        let statement = Statement::new(BEAT)
-            .bind(self.beats.id())
-            .bind(signed(self.beats.gap_max().as_millis()))
-            .bind(names.into_iter().collect::<Vec<_>>());
+        let renewals = || waiting.iter().map(|(renew, _)| &renew.renewal);
+        let Some(lease) = renewals().map(|it| it.member.lease).min() else { return };
+        let names: HashSet<_> = renewals().map(|it| it.subscription.as_str()).collect();
+        let statement = statements::beat(self.beats.id(), self.beats.gap_max(), names);
         let sent_at = Instant::now();
-        let rows = self.run(waiting[0].0.operation.clone(), statement, lease).await;
+        let rows = self.connection.run(&waiting[0].0.operation, statement, lease).await;
         let beaten = rows.and_then(|rows| Beaten::decode(&rows, self.beats.id()));
         if beaten.as_ref().is_ok_and(|it| it.renewed.is_empty()) {
             self.beats = Beats::new();
         }
         for (renew, reply) in waiting {
             let answer = match &beaten {
-                Ok(beaten) if beaten.renewed.contains(&renew.member.id) => {
-                    self.beats.answered(&renew.member, true, sent_at, Instant::now());
+                Ok(beaten) if beaten.renewed.contains(&renew.renewal.member.id) => {
+                    self.beats.answered(&renew.renewal.member, true, sent_at, Instant::now());
                     Ok(beaten
                         .answers
-                        .get(renew.subscription.as_bytes())
+                        .get(renew.renewal.subscription.as_bytes())
                         .cloned()
                         .unwrap_or_default())
                 }
@@ -229,51 +211,12 @@ impl Task {
             _ = reply.send(answer);
         }
     }
-
-    async fn run(
-        &mut self,
-        operation: String,
-        statement: Statement,
-        lease: Duration,
-    ) -> Result<Vec<PgRow>, Error> {
-        let db = match self.db.take().filter(|db| db.pool().size() > 0) {
-            Some(db) => db,
-            None => log_in(&self.pool, &operation, lease).await?,
-        };
-        let (timeout, sent_at) = (self.pace.timeout(lease), Instant::now());
-        let result = within_or_cancel(db.pool(), timeout, db.attempt(&operation, statement)).await;
-        self.pace.note(sent_at.elapsed());
-        // After a timeout, its pool would wait for the same connection again.
-        let result = result.ok_or_else(|| unanswered(&operation, timeout))?;
-        self.db = Some(db);
-        result.map_err(|failed| failed.error)
-    }
-}
-
-/// Returns the first login that ends. A slow one goes on beside the later ones, which help if its packets are lost, or
-/// if its pool pauses after the refusals of a restart.
-async fn log_in(pool: &Db, operation: &str, lease: Duration) -> Result<Db, Error> {
-    let every = login_every(lease);
-    let logins = (0..LOGINS_MAX).map(|number| {
-        Box::pin(async move {
-            tokio::time::sleep(every * number).await;
-            pool.log_in(operation).await
-        })
-    });
-    let timeout = every * LOGINS_MAX;
-    let first = tokio::time::timeout(timeout, select_all(logins)).await;
-    first.map_err(|_| unanswered(operation, timeout))?.0
-}
-
-fn unanswered(operation: &str, timeout: Duration) -> Error {
-    let hint = format!("the database did not answer within {timeout:.1?}");
-    Error::new(ErrorKind::Timeout, operation.to_owned()).with_hint(hint)
 }
 
 impl Request {
     fn member(&self) -> u64 {
         match self {
-            Self::Renew(renew, _) => renew.member.id,
+            Self::Renew(renew, _) => renew.renewal.member.id,
             Self::Leave { member, .. } => *member,
         }
     }

@@ -2,17 +2,21 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `coordinator` | The statements of one member |
-//! | `heartbeat` | The thread and the connection on which they run |
+//! | `coordinator` | The requests of one member |
+//! | `heartbeat` | The thread on which they run |
+//! | `statements` | Their SQL |
+//! | `connection` | Their connection, and its logins |
 //! | `beats` | Decides which renewals share one statement; a state machine |
 //! | `pace` | How long the heartbeat waits for an answer; a state machine |
 //! | `rows` | Decodes the members |
 
 mod beats;
+mod connection;
 mod coordinator;
 mod heartbeat;
 mod pace;
 mod rows;
+mod statements;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

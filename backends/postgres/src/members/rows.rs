@@ -1,4 +1,4 @@
-//! Converts between members and the rows and arrays of statements.
+//! Converts between members and the rows and arrays of statements, in binary or text format.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) fn leaseholder(row: &PgRow) -> Result<Leaseholder, Error> {
     };
     let mut member = Leaseholder::default();
     member.id = column::<i64>(row, 0)?.cast_unsigned();
-    member.name = String::from_utf8_lossy(column::<&[u8]>(row, 1)?).into();
+    member.name = String::from_utf8_lossy(&column::<Vec<u8>>(row, 1)?).into();
     member.process = column::<i64>(row, 2)?.try_into().unwrap_or_default();
     member.is_leaving = column(row, 3)?;
     member.lease = Duration::from_millis(column::<i64>(row, 4)?.try_into().unwrap_or_default());

@@ -104,7 +104,7 @@ use crate::schema;
 /// the session. On SQLite it sets the connection's progress handler, which replaces yours.
 ///
 /// Cancellation also works through PgBouncer. An idle connection that has gone silent is replaced
-/// after 1 s. If a failover leaves the sessions read-only, the pool's idle connections are closed,
+/// after 1 s and two round trips. If a failover leaves the sessions read-only, the pool's idle connections are closed,
 /// so that the retry uses a new one.
 ///
 /// # Durability

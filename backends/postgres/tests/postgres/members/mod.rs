@@ -189,6 +189,24 @@ async fn members_hand_over_through_pgbouncer_under_a_serializable_default() {
     second.stop().await;
 }
 
+/// A renewal has its values in its text, and gets its rows as text.
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_member_may_have_any_name_however_the_server_prints_bytes() {
+    const NAME: &str = r#"it's \x "{ü,$1}" procession_log_"#;
+    let db = database().await;
+    let url = format!("{}?log=jobs&options[bytea_output]=escape", db.url);
+    let log = PostgresLog::connect(&url).partitions(1).await.unwrap();
+    let consumer = log.subscribe(NAME).member_name(NAME).build().unwrap();
+    let handle = consumer.handle();
+    let run = tokio::spawn(consumer.run(|_: Turn| async { Ok::<_, Error>(()) }));
+    eventually("it has the partition", async || handle.partitions().len() == 1).await;
+    assert_eq!(log.members(NAME).await.unwrap()[0].name, NAME);
+    handle.request_shutdown();
+    run.await.unwrap().unwrap();
+    eventually("it has left", async || log.members(NAME).await.unwrap().is_empty()).await;
+}
+
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn a_member_cannot_claim_the_partition_of_another() {
