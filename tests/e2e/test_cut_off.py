@@ -4,6 +4,7 @@ import itertools
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
@@ -146,7 +147,9 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
         repeats = [it for it in groups[case].turns() if it.begun > cut_at and it.member is not remote.member]
         return next((it.begun for it in repeats if it.record["key"] in remote.keys), None)
 
-    wait_until(lambda: all(map(moved_at, groups)), "the keys on another member", poll_s=0.5)
+    with suppress(AssertionError):
+        wait_until(lambda: all(map(moved_at, groups)), "the keys on another member", poll_s=0.5)
+    assert [case for case in groups if not moved_at(case)] == [], "the keys of these groups did not move"
     cancelled_at = {case: max(turn.dropped or float("inf") for turn in turns[case]) for case in groups}
     for case in groups:
         print(f"{case}: cancelled_s={cancelled_at[case] - cut_at:.1f} moved_s={moved_at(case) - cut_at:.1f}")
@@ -154,10 +157,6 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
     # A cluster can replace a broker sooner than this one does.
     assert [case for case in groups if cancelled_at[case] > cut_at + 10] in ([], ["joining"])
 
-    # Its store may refuse a commit for the old epoch, which ends it with an error.
-    fenced = cuts["own store"][0].member
-    fenced.kill()
-    fenced.killed_at = time.monotonic()
     for proxy in [zones.link, *(it.proxy for pair in cuts.values() for it in pair)]:
         proxy.restore()
     with ThreadPoolExecutor(len(groups)) as pool:

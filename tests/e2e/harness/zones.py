@@ -68,9 +68,9 @@ class Zones(Kafka):
             brokers.append(run.start([*broker_command(libs), str(properties)]))
         wait_until(lambda: all("Kafka Server started" in it.errors() for it in brokers), "both brokers", START_S, 0.5)
         wait_until(lambda: len(self._admin.list_topics(timeout=WAIT_S).brokers) == 2, "both brokers", poll_s=0.5)
-        # The first search for a coordinator creates the topic.
-        self._admin.describe_consumer_groups(["any"])["any"].exception()
-        wait_until(lambda: OFFSETS in self.topics() and self.is_in_sync(OFFSETS), "the coordinators", poll_s=0.5)
+        # A search for a coordinator would create it too, but librdkafka can abort the process if that fails.
+        self.create(OFFSETS, 2, {"cleanup.policy": "compact"})
+        wait_until(lambda: self.is_in_sync(OFFSETS), "the coordinators", poll_s=0.5)
 
     def new_replicated_topic(self, partitions: int) -> str:
         """The remote broker coordinates the group of the same name."""

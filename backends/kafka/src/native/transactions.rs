@@ -73,6 +73,7 @@ impl<T: Outgoing> Producer<T> {
         unsafe { check(bindings::rd_kafka_begin_transaction(self.native())) }
     }
 
+    /// Blocks beyond `within` while the group has no reachable coordinator.
     pub(crate) fn send_offsets(
         &self,
         offsets: &TopicPartitionList,
@@ -80,14 +81,17 @@ impl<T: Outgoing> Producer<T> {
         within: Duration,
     ) -> Result<(), CallError> {
         // SAFETY: all are alive and are copied, and the error is ours.
-        unsafe {
+        let send = || unsafe {
             check(bindings::rd_kafka_send_offsets_to_transaction(
                 self.native(),
                 offsets.ptr(),
                 group.0.as_ptr(),
                 millis(within),
             ))
-        }
+        };
+        let no_thread =
+            |cause| CallError::new(Code::Fail, format!("cannot start a thread: {cause}"));
+        self.responses().offsets_wait.watch(send).map_err(no_thread)?
     }
 
     /// Every delivery report must have been polled.

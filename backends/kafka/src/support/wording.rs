@@ -38,6 +38,9 @@ pub(crate) const REQUEST_FAILED: &str = "Request failed: ";
 pub(crate) const NO_CONSUMER_PROTOCOL: &str =
     "ConsumerGroupHeartbeatRequest not supported by broker";
 
+/// The start of the name of a producer's connection to its transaction coordinator. The tests in `groups` check it.
+pub(crate) const TRANSACTION_COORDINATOR: &str = "TxnCoordinator";
+
 // A broker's fields in the statistics, in their order there.
 pub(crate) const SOURCE_FIELD: &str = "\"source\":";
 pub(crate) const STATE_FIELD: &str = "\"state\":";

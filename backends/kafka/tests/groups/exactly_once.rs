@@ -833,6 +833,46 @@ fn a_producer_is_replaced_after_any_request_of_a_transaction_was_sent_again() {
     thread::scope(|scope| STEPS.into_iter().for_each(|step| _ = scope.spawn(move || run(step))));
 }
 
+/// The transaction's own coordinator stays, so no connection of its producer changes after the first has broken.
+#[test]
+#[cfg(unix)]
+fn a_transaction_follows_the_group_to_its_next_coordinator() {
+    use rdkafka::mocking::MockCoordinator;
+
+    let cluster = Cluster::new(2);
+    let site = Site::mocked(&cluster, "source", 1).set("group.instance.id", "one");
+    let (site, target) = (site.without_repeated_commits(), Site::mocked(&cluster, "target", 1));
+    let faults = cluster.faults();
+    let group = || MockCoordinator::Group(site.subscription.clone());
+    let transactions = MockCoordinator::Transaction(format!("{}/one", site.subscription));
+    faults.coordinator(transactions, 1).unwrap();
+    faults.coordinator(group(), 2).unwrap();
+    for topic in [&site.topic, &target.topic] {
+        faults.partition_leader(topic, 0, Some(1)).unwrap();
+    }
+    let begun = Arc::new(AtomicU32::new(0));
+    let count = Arc::clone(&begun);
+    let brokers = proxy(&cluster.brokers(), move |request, _| {
+        count.fetch_add(request.is(Api::AddOffsetsToTxn).into(), SeqCst);
+    });
+    let (source, output) = (site.log(), Output::new(target.log()));
+    let builder = site.clone().through(brokers).builder("m1").output(&output).exactly_once();
+    let handler = move |turn: Turn| std::future::ready(turn.emit(&output, Record::new("a", "1")));
+    let member = Member::start(builder.build().unwrap(), |it| block_on(it.run(handler)));
+    site.fill_by(&source, 1, 1);
+    member.wait("the first commit", |handle| handle.counts().outputs_sent == 1);
+
+    faults.broker_down(2).unwrap();
+    let before = begun.load(SeqCst);
+    site.fill_by(&source, 1, 1);
+    member.wait("the next transaction", |_| begun.load(SeqCst) > before);
+    // An election takes time. The test is weaker, but still passes, if the producer is searching until then.
+    block_on(sleep(Duration::from_secs(2)));
+    faults.coordinator(group(), 1).unwrap();
+    member.wait("its commit", |handle| handle.counts().outputs_sent == 2);
+    assert_eq!(member.leave().records_done, 2);
+}
+
 /// Before Kafka 2.5, a transaction's offsets do not name their member, so no broker can refuse those of a zombie.
 #[test]
 fn brokers_that_cannot_fence_a_transaction_are_refused() {
