@@ -140,9 +140,10 @@ struct LaneKey {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum LaneKind {
     New,
-    /// The parts of failed bulks. They have twice the places, because one part of each bulk may hang. First retries run
-    /// here too, so that a good record does not wait behind the retries of a flood.
+    /// The parts of failed bulks. They have twice the places, because one part of each bulk may hang.
     Split,
+    /// Turns that have failed by themselves once. They do not wait behind the later retries of a flood.
+    FirstRetry,
     /// The other turns that have failed by themselves.
     Retry,
 }
@@ -209,10 +210,9 @@ impl Queue {
             (self.limits, self.histories.of(&turn));
         let records = if counts_records { turn.record_count() } else { 0 };
         let kind = match history {
-            History { has_failed: true, .. } if turn.attempt() != 2 => LaneKind::Retry,
-            History { has_failed: true, .. } | History { turns_max: Some(_), .. } => {
-                LaneKind::Split
-            }
+            History { has_failed: true, .. } if turn.attempt() == 2 => LaneKind::FirstRetry,
+            History { has_failed: true, .. } => LaneKind::Retry,
+            History { turns_max: Some(_), .. } => LaneKind::Split,
             History { .. } => LaneKind::New,
         };
         let key = LaneKey { tenant, kind };
@@ -490,6 +490,7 @@ impl Queue {
     fn recover(&mut self, mut part: Part, recovery: Recovery, failure: &Failure) {
         match recovery {
             Recovery::Halve => self.halve(part),
+            Recovery::HalveForNow => self.run_halves(part),
             Recovery::SplitByLog => {
                 let log_of = |ticket: &Ticket| self.turn(*ticket).partition().log;
                 part.tickets.sort_by_key(log_of);
@@ -520,9 +521,13 @@ impl Queue {
     }
 
     fn halve(&mut self, mut part: Part) {
-        let half = part.tickets.len().div_ceil(2);
-        (part.probes, part.history.turns_max) = (0, Some(half));
-        for half in [part.split_off(half), part] {
+        part.history.turns_max = Some(part.tickets.len().div_ceil(2));
+        self.run_halves(part);
+    }
+
+    fn run_halves(&mut self, mut part: Part) {
+        part.probes = 0;
+        for half in [part.split_off(part.tickets.len().div_ceil(2)), part] {
             if !half.tickets.is_empty() {
                 self.run_next(half);
             }

@@ -32,6 +32,8 @@ const KEYS_MAX: usize = 200_000;
 #[derive(Clone, Copy)]
 pub(super) enum Recovery {
     Halve,
+    /// The bulk may have many bad records. It may also be an outage, so the turns return in full bulks if they go back.
+    HalveForNow,
     SplitByLog,
     Probe,
     /// The turns go back to the consumer, without spending an attempt.
@@ -73,8 +75,7 @@ impl Recovery {
                 return Self::Probe;
             }
             if is_plain(failure) {
-                // The bulk may have many bad records.
-                return Self::Halve;
+                return Self::HalveForNow;
             }
         }
         let back_off = if failure.is_bug() { BUG_BACK_OFF } else { BACK_OFF };
@@ -122,10 +123,6 @@ impl History {
 
     /// The history of a turn after a call with only that turn has failed.
     pub(super) const fn failed_alone(mut self, failure: &Failure) -> Self {
-        if is_plain(failure) {
-            // An outage splits every bulk, and its records must not be written one by one afterwards.
-            self.turns_max = None;
-        }
         // After a wait it joins a bulk again, because calls of single turns would use up a quota.
         self.was_delayed |= failure.delay().is_some() && !failure.postpones_tenant();
         self.has_failed |=

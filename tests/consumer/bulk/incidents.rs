@@ -106,7 +106,7 @@ fn bulks_are_full_again_soon_after_an_outage() {
         || Failure::unavailable("refused"),
     ];
     // Plain errors may be bad records, so they have split the bulks.
-    for (failure, calls_max) in failures.into_iter().zip([80, 10, 10]) {
+    for (failure, calls_max) in failures.into_iter().zip([20, 10, 10]) {
         let site = Site::new(1, 0);
         site.during(Bulk::new(100), site.guide(), quota(u32::MAX, 2..20, failure), async |_| {
             site.traffic(25).await;
@@ -114,7 +114,7 @@ fn bulks_are_full_again_soon_after_an_outage() {
         let sizes =
             Vec::from_iter(site.sizes().iter().filter(|it| it.0 >= 20 * SECOND).map(|it| it.1));
         println!("after {:?}: {sizes:?}", failure());
-        assert!(sizes[..calls_max].contains(&100) && sizes.len() < 150);
+        assert!(sizes[..calls_max].contains(&100) && sizes.len() < 100);
         site.assert_done(5000);
     }
 }
