@@ -118,6 +118,8 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
     } | ({"joining": []} if kind == "cooperative" else {})
     groups = {case: new_group(run, kind) for case in options}
     cuts, turns = {}, {}
+    # Members that join later are in the main zone. With both brokers in reach, they could keep writing to the lost one.
+    main_zone = groups["idle"].new_proxy()
     for case, group in groups.items():
         group.set_session(10_000, 1_000)
         group.options = options[case]
@@ -127,10 +129,10 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
         turns[case] = start_turns(group, cuts[case][0], 600)
         if case == "joining":
             start_turns(group, first, 600)
-            start_rebalance(group, wait_s=2)
+            start_rebalance(group, wait_s=2, proxy=main_zone)
             assert second.proxy.is_joining()
         elif case == "draining":
-            group.start("c", "rust", None)
+            group.start("c", "rust", None, proxy=main_zone)
             wait_until(lambda name=group.name: zones.describe_group(name).members == 3, "a third member", poll_s=0.5)
     # Nothing is left to commit, and the turns have lasted for more than a session.
     time.sleep(12)
@@ -138,6 +140,7 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
 
     zones.link.cut("hang")
     cut_at = time.monotonic()
+    main_zone.cut("close", port=zones.ports[REMOTE])
     for remote, main in cuts.values():
         remote.proxy.cut("close", port=zones.ports[MAIN])
         main.proxy.cut("close", port=zones.ports[REMOTE])
@@ -157,7 +160,7 @@ def test_a_member_whose_coordinator_loses_its_cluster(run, kind):
     # A cluster can replace a broker sooner than this one does.
     assert [case for case in groups if cancelled_at[case] > cut_at + 10] in ([], ["joining"])
 
-    for proxy in [zones.link, *(it.proxy for pair in cuts.values() for it in pair)]:
+    for proxy in [zones.link, main_zone, *(it.proxy for pair in cuts.values() for it in pair)]:
         proxy.restore()
     with ThreadPoolExecutor(len(groups)) as pool:
         outcomes = dict(zip(groups, pool.map(Group.finish, groups.values()), strict=True))
@@ -356,18 +359,18 @@ def start_turns(group, owner, work_s):
     return turns()
 
 
-def start_rebalance(group, wait_s=HEARTBEAT_S):
+def start_rebalance(group, wait_s=HEARTBEAT_S, proxy=None):
     """Returns when all members know of a rebalance, which waits for the slow turns of the first member."""
 
     def state():
         return group.run.kafka.describe_group(group.name)
 
-    group.start("c", "rust", None)
+    group.start("c", "rust", None, proxy=proxy)
     wait_until(lambda: state().members == 3, "a third member", poll_s=0.5)
     if group.kind == "cooperative":
         # The group is stable while the first member drains. Only the next rebalance has to wait for that.
         wait_until(lambda: state().is_stable, "a stable group", poll_s=0.5)
-        group.start("d", "rust", None)
+        group.start("d", "rust", None, proxy=proxy)
         wait_until(lambda: state().members == 4, "a fourth member", poll_s=0.5)
     time.sleep(wait_s)
     assert not state().is_stable
