@@ -143,7 +143,11 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
 }
 
 /// Like [`open`], for a topic that was just created, which not all brokers may know yet.
-pub(super) fn open_new(options: KafkaOptions, clients: &Arc<Clients>) -> Result<KafkaLog, Error> {
+pub(super) fn open_new(
+    mut options: KafkaOptions,
+    clients: &Arc<Clients>,
+) -> Result<KafkaLog, Error> {
+    options.shown_by = Some(Instant::now() + options.connect_within);
     open_topic(options, clients, true)
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use procession_core::{BoxError, Error, ErrorKind, Router};
 
@@ -76,6 +76,8 @@ pub struct KafkaOptions {
     /// The partition count before the topic grew. Not zero once the options are checked.
     pub(crate) growth_barrier: Option<u32>,
     pub(crate) park_retention: Option<Duration>,
+    /// For a topic that was just created, until when some brokers may not show it.
+    pub(crate) shown_by: Option<Instant>,
 }
 
 impl KafkaOptions {
@@ -93,6 +95,7 @@ impl KafkaOptions {
             connect_within: Duration::from_secs(10),
             growth_barrier: None,
             park_retention: None,
+            shown_by: None,
         }
     }
 

@@ -22,6 +22,7 @@ pub(super) struct Client {
     consumer: Consumer,
     topic: String,
     timeout: Duration,
+    shown_by: Option<Instant>,
 }
 
 impl Client {
@@ -39,7 +40,8 @@ impl Client {
         let consumer = Consumer::new(&config).map_err(failed)?;
         let queue = consumer.queue();
         // Offset queries share the connection, and wait behind a fetch.
-        Ok(Self { queue, consumer, topic, timeout: options.connect_within.saturating_add(wait) })
+        let timeout = options.connect_within.saturating_add(wait);
+        Ok(Self { queue, consumer, topic, timeout, shown_by: options.shown_by })
     }
 
     /// Replaces the assignment and discards prefetched records.
@@ -130,7 +132,12 @@ impl Client {
     }
 
     fn offsets(&self) -> Offsets<'_> {
-        Offsets { consumer: &self.consumer, topic: &self.topic, timeout: self.timeout }
+        Offsets {
+            consumer: &self.consumer,
+            topic: &self.topic,
+            timeout: self.timeout,
+            shown_by: self.shown_by,
+        }
     }
 }
 
@@ -139,6 +146,8 @@ pub(super) struct Offsets<'a> {
     pub(super) consumer: &'a Consumer,
     pub(super) topic: &'a str,
     pub(super) timeout: Duration,
+    /// Until then, a broker that lacks the topic has only not learnt of it yet.
+    pub(super) shown_by: Option<Instant>,
 }
 
 impl Offsets<'_> {
@@ -185,6 +194,7 @@ impl Offsets<'_> {
                             "some brokers have no metadata for its partitions yet; retry later",
                         ));
                     }
+                    Ok(false) if self.shown_by.is_some_and(sleep_before_retry) => {}
                     Ok(false) => return Err(error(operation(), cause)),
                     Err(no_response) => return Err(error(operation(), no_response)),
                 },

@@ -169,11 +169,12 @@ impl Reader {
         const OPERATION: &str = "list the offsets of a log";
         let (clients, isolation) = (Arc::clone(&self.clients), self.isolation);
         let (topic, timeout) = (self.options.topic.clone(), self.options.connect_within);
+        let shown_by = self.options.shown_by;
         let job = move |is_awaited: bool| {
             if !is_awaited {
                 return Err(Error::new(ErrorKind::Closed, OPERATION));
             }
-            query(SharedClient { clients: &clients, isolation, topic: &topic, timeout })
+            query(SharedClient { clients: &clients, isolation, topic: &topic, timeout, shown_by })
         };
         self.clients.pool().run(self.lane, OPERATION, job).await
     }
@@ -216,6 +217,7 @@ struct SharedClient<'a> {
     isolation: Isolation,
     topic: &'a str,
     timeout: Duration,
+    shown_by: Option<Instant>,
 }
 
 impl SharedClient<'_> {
@@ -229,10 +231,10 @@ impl SharedClient<'_> {
     }
 
     fn ends_once(&self, partitions: &[Partition], at: Position) -> Result<Vec<Offset>, Error> {
-        let Self { clients, isolation, topic, timeout } = *self;
+        let Self { clients, isolation, topic, timeout, shown_by } = *self;
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
         let consumer = clients.queries(isolation).map_err(failed)?;
-        let answer = Offsets { consumer: &consumer, topic, timeout }.ends(partitions, at);
+        let answer = Offsets { consumer: &consumer, topic, timeout, shown_by }.ends(partitions, at);
         if !is_answered(&answer) {
             clients.retire(&consumer);
         }

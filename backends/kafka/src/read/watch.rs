@@ -90,6 +90,7 @@ impl Watch {
         let client = SharedClient {
             clients: &clients,
             isolation: self.isolation,
+            shown_by: None,
             topic: &self.topic,
             timeout,
         };

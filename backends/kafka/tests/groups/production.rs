@@ -1,7 +1,7 @@
 //! `subscribe_for_production`: its topics, and the checks of a subscription's own topics.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -234,24 +234,44 @@ fn a_park_topic_on_another_cluster_gets_a_warning() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_new_topic_that_a_broker_is_slow_to_show_is_a_reason_to_try_again() {
-    const UNKNOWN_TOPIC: [u8; 2] = 3_i16.to_be_bytes();
     let (_, name) = source(&[]);
     let hides = Arc::new(AtomicBool::new(true));
-    let (is_hiding, parked) = (Arc::clone(&hides), format!("{name}-parked"));
-    let brokers = proxy(&broker(), move |request, response| {
-        if request.is(RDKafkaApiKey::Metadata)
-            && is_hiding.load(SeqCst)
-            && let Some(at) = response.windows(parked.len()).position(|it| it == parked.as_bytes())
-        {
-            // A topic's error precedes the length of its name, which takes one byte from version 9 on.
-            let at = at - if request.version() >= 9 { 3 } else { 4 };
-            response[at..at + 2].copy_from_slice(&UNKNOWN_TOPIC);
-        }
-    });
+    let is_hiding = Arc::clone(&hides);
+    let brokers = hiding_park_topic(&name, move || is_hiding.load(SeqCst));
     let options = KafkaLog::connect(brokers, &name).connect_within(Duration::from_secs(5));
     let log = options.connect_blocking().unwrap();
     let error = subscribe(&log, &name).err().unwrap();
     assert!(error.is_retryable(), "{error:?}");
     hides.store(false, SeqCst);
     assert_eq!(run(subscribe(&log, &name).unwrap()).records_done, 1);
+}
+
+/// Any of the first requests for the topic can reach a broker that has not learnt of it yet.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_new_topic_that_only_some_brokers_show_is_not_taken_for_missing() {
+    let check = |first: usize| {
+        let ((_, name), requests) = (source(&[]), AtomicUsize::new(0));
+        let hides = move || (first..first + 4).contains(&requests.fetch_add(1, SeqCst));
+        let log = KafkaLog::connect(hiding_park_topic(&name, hides), &name).connect_blocking();
+        let error = subscribe(&log.unwrap(), &name).err();
+        assert!(error.as_ref().is_none_or(Error::is_retryable), "from {first}: {error:?}");
+    };
+    thread::scope(|scope| (0..6).for_each(|first| _ = scope.spawn(move || check(first))));
+}
+
+/// A proxy whose metadata lacks the subscription's park topic whenever `hides` says so.
+fn hiding_park_topic(name: &str, hides: impl Fn() -> bool + Send + Sync + 'static) -> String {
+    const UNKNOWN_TOPIC: [u8; 2] = 3_i16.to_be_bytes();
+    let parked = format!("{name}-parked");
+    proxy(&broker(), move |request, response| {
+        if request.is(RDKafkaApiKey::Metadata)
+            && let Some(at) = response.windows(parked.len()).position(|it| it == parked.as_bytes())
+            && hides()
+        {
+            // A topic's error precedes the length of its name, which takes one byte from version 9 on.
+            let at = at - if request.version() >= 9 { 3 } else { 4 };
+            response[at..at + 2].copy_from_slice(&UNKNOWN_TOPIC);
+        }
+    })
 }
