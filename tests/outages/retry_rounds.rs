@@ -28,11 +28,11 @@ struct Service {
     done_at: Duration,
 }
 
-/// It takes 2.5 s to try each record once. The healthy keys must not also wait for the retries that become due meanwhile.
+/// It takes 2.5 s to try each record once. A key that has succeeded must wait neither for that, nor for the retries.
 #[test]
-fn healthy_keys_in_a_backlog_wait_for_no_round_of_retries() {
+fn healthy_keys_in_a_backlog_wait_for_no_round_of_bad_records() {
     const BAD: usize = 50_000;
-    let bound = Duration::from_secs(5);
+    let bound = Duration::from_secs(1);
     let late = [64, 1].map(|concurrency| {
         let site = Site::new(Duration::from_micros(50));
         let healthy = site.world.block_on(site.send_flood(BAD));

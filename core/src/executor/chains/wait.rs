@@ -223,6 +223,15 @@ impl Chains {
         }
     }
 
+    /// Lets a ready chain pass the ordinary ones.
+    #[cold]
+    pub(super) fn move_ahead(&mut self, chain: u32) {
+        match &mut self.tenants {
+            None => self.ready.move_ahead(&mut self.groups, chain),
+            Some(all) => all.with_ready(chain, |it| it.move_ahead(&mut self.groups, chain)),
+        }
+    }
+
     /// Takes a ready chain out of the queues.
     pub(super) fn remove_ready(&mut self, chain: u32) {
         let it = self.groups.get(chain);
