@@ -114,11 +114,15 @@ impl Driver {
         if self.timeout.is_some() {
             extension.set_turn_waiting(id, true);
         }
-        let (ticket, small_bulks) = self.update(|state| {
+        let (ticket, small_bulks, lingering) = self.update(|state| {
             let ticket = state.queue.join(turn, tenant, bytes, || self.clock.now());
             state.wakers.resize(state.wakers.len().max(ticket.0 + 1), None);
-            (ticket, state.queue.take_small_bulks())
+            (ticket, state.queue.take_small_bulks(), state.queue.lingers_idly(ticket))
         });
+        // No other key can join, so the linger would only delay the records behind these turns.
+        if lingering.is_some_and(|turns| extension.is_backlog_behind(turns)) {
+            self.update(|state| state.queue.end_present_lingers(self.clock.now()));
+        }
         if let Some(size) = small_bulks {
             let unit = if self.limits.counts_records { "records" } else { "keys" };
             extension.warn_bulk_limited(format!(

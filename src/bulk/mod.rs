@@ -63,7 +63,7 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 ///
 /// # Concurrency
 /// The consumer's [`concurrency`](crate::ConsumerBuilder::concurrency) counts turns, and defaults to eight full bulks.
-/// As many calls run at once as it has room for full bulks, and as many again with retried turns. That is per tenant.
+/// As many calls run at once as it has room for full bulks, and twice as many with retried turns. That is per tenant.
 /// All tenants together have four times as many, and at least 64.
 #[derive(Clone)]
 #[must_use]
@@ -134,7 +134,9 @@ impl Bulk {
     /// Sets how long the first turn of a bulk waits for it to fill. The default is 5 ms. The wait is at most a tenth of
     /// [`drain_within`](crate::ConsumerBuilder::drain_within), and a shutdown or a handoff ends it.
     ///
-    /// A key has only one turn in each bulk, so a long linger limits its rate. Use a [`window`](Self::window) instead.
+    /// A linger of up to 5 ms ends early if records wait and no other key can join.
+    ///
+    /// A key has only one turn in each bulk, so a longer one limits its rate. Use a [`window`](Self::window) instead.
     pub const fn linger(mut self, time: Duration) -> Self {
         self.limits.linger = time;
         self

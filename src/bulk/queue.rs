@@ -70,6 +70,8 @@ pub(super) struct Queue {
     limits: Limits,
     concurrency: usize,
     entries: Slab<Entry>,
+    /// The entries that have no result yet.
+    unfinished: usize,
     parts: Slab<Part>,
     lanes: HashMap<LaneKey, Lane>,
     /// The lanes that have a ready part, in the order in which they get a place.
@@ -164,6 +166,7 @@ impl Queue {
             limits,
             concurrency: concurrency.max(1),
             entries,
+            unfinished: 0,
             parts,
             lanes,
             rotation,
@@ -193,6 +196,10 @@ impl Queue {
     /// A drain has begun, and waits for the turns.
     pub(super) fn end_lingers(&mut self, now: Instant) {
         self.drained_at = Some(now);
+        self.end_present_lingers(now);
+    }
+
+    pub(super) fn end_present_lingers(&mut self, now: Instant) {
         for (_, part) in self.parts.iter_mut().filter(|(_, it)| it.stage == Stage::Lingering) {
             (part.due, part.lingers_until) = (part.due.min(now), now);
             self.woken.push(part.tickets[0]);
@@ -245,6 +252,7 @@ impl Queue {
             id
         });
         let ticket = Ticket(self.entries.insert(Entry::In(id, turn)));
+        self.unfinished += 1;
         let renewed = counts_records.then(now).map(|now| now + self.linger(now));
         let part = &mut self.parts[id.0];
         part.tickets.push(ticket);
@@ -373,7 +381,16 @@ impl Queue {
                 self.regroup(id);
             }
         }
-        self.entries.remove(ticket.0);
+        self.unfinished -= usize::from(matches!(self.entries.remove(ticket.0), Entry::In(..)));
+    }
+
+    /// If the turn lingers while its lane has no call, the number of turns without a result. A linger that the user has
+    /// lengthened is meant to limit the calls, and so does not count.
+    pub(super) fn lingers_idly(&self, ticket: Ticket) -> Option<usize> {
+        let part = &self.parts[self.part_of(ticket)?.0];
+        let is_default = self.limits.linger <= LINGER && !self.limits.counts_records;
+        (is_default && part.stage == Stage::Lingering && self.lanes[&part.lane].calls == 0)
+            .then_some(self.unfinished)
     }
 
     /// The part whose running call has the turn.
@@ -553,6 +570,7 @@ impl Queue {
         else {
             unreachable!("a part has no ended turns")
         };
+        self.unfinished -= 1;
         // The consumer repeats a failed batch in shorter turns.
         if class.is_some_and(|it| it == Class::Transient || turn.record_count() > 1) {
             self.histories.set(&turn, history);

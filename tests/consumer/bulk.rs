@@ -35,6 +35,30 @@ fn eight_full_bulks_run_at_once_unless_the_concurrency_is_set() {
     }
 }
 
+/// The sink is much quicker than the linger, so a bare loop would need one call's time for each record of the longest key.
+#[test]
+fn a_backlog_of_few_or_skewed_keys_waits_for_no_linger() {
+    const QUICK: Duration = Duration::from_micros(100);
+    let even = |keys| Vec::from_iter((0..1000).map(move |record| record % keys));
+    let skewed = Vec::from_iter((1..=1024_usize).map(|record| record.trailing_zeros() as usize));
+    for (keys, longest) in [(even(1), 1000), (even(20), 50), (skewed, 512)] {
+        let site = Site::new(1, 0);
+        let mut counts = [0; 20];
+        let records = keys.iter().map(|key| {
+            counts[*key] += 1;
+            (format!("g{key}"), (counts[*key] - 1).to_string())
+        });
+        site.world.block_on(fill(site.log.clone(), Vec::from_iter(records)));
+        site.to_end(Bulk::new(500), site.production(), |_| Ok(QUICK));
+        let calls = site.calls();
+        let last_at = calls.last().unwrap().at;
+        // Only the last records, behind which nothing waits, linger.
+        assert!(last_at <= longest * QUICK + ms(10), "{longest}: {last_at:?}");
+        assert!(calls.len() as u32 <= longest + 5, "{longest}: {} calls", calls.len());
+        site.assert_done(keys.len());
+    }
+}
+
 #[test]
 fn the_linger_starts_again_after_a_full_bulk() {
     let site = Site::new(6, 6);

@@ -151,6 +151,12 @@ impl ExtensionHandle<'_> {
         engine.update(|state, effects| state.begin_call(turns, is_late, now, effects))
     }
 
+    /// Whether this many turns are all that can start, while further records wait.
+    #[must_use]
+    pub fn is_backlog_behind(&self, turns: usize) -> bool {
+        self.0.engine().is_some_and(|engine| engine.locked(|state| state.is_backlog_behind(turns)))
+    }
+
     /// Makes a turn count as waiting until [`may_begin`](Self::may_begin) has allowed its call.
     pub fn expect_bulks(&self) {
         if let Some(engine) = self.0.engine() {

@@ -70,6 +70,13 @@ impl State {
         }
     }
 
+    /// Whether this many turns are all that can start, while further records wait.
+    pub(crate) fn is_backlog_behind(&self, turns: usize) -> bool {
+        self.open_turns() == turns
+            && !self.has_startable_turns()
+            && self.executor.load().held.records > turns as u64
+    }
+
     /// Whether each of these turns of one tenant may go to a bulk handler. If all may, their call counts as started.
     pub(crate) fn begin_call(
         &mut self,
