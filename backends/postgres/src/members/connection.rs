@@ -33,10 +33,6 @@ impl Connection {
         Self { pool, db: None, since: Instant::now(), next: None, pace: Pace::default() }
     }
 
-    pub(super) const fn pace(&self) -> &Pace {
-        &self.pace
-    }
-
     pub(super) async fn run(
         &mut self,
         operation: &str,

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::beats::Beats;
 use super::connection::Connection;
+use super::pace::gather_for;
 use super::rows::{COLUMNS, leaseholder};
 use super::statements::{self, Renewal};
 use crate::db::{Db, Statement, column, runtime_gone};
@@ -136,7 +137,8 @@ impl Task {
             missing.remove(&request.member());
         }
         missing.iter().filter_map(|id| self.due.get(id)).for_each(|due| due.notify_waiters());
-        let until = tokio::time::Instant::now() + self.connection.pace().gather();
+        let lease = self.waiting.iter().map(|(renew, _)| renew.renewal.member.lease).min();
+        let until = tokio::time::Instant::now() + gather_for(lease.unwrap_or_default());
         while !missing.is_empty()
             && let Ok(Some(request)) = tokio::time::timeout_at(until, requests.recv()).await
         {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// The limits of the time for one statement. The upper one covers the wait for a lock, and a slow commit after it.
 const TIMEOUT: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(15)];
-/// The shortest time for which a beat waits for the members that were asked to join it.
-const GATHER_MIN: Duration = Duration::from_millis(20);
+/// A beat waits for the members that were asked to join it for at most the lease divided by this.
+const GATHER_PARTS: u32 = 25;
 
 #[derive(Default)]
 pub(super) struct Pace {
@@ -26,11 +26,12 @@ impl Pace {
     pub(super) fn timeout(&self, lease: Duration) -> Duration {
         (lease / 2).max(self.slowest * 4).clamp(TIMEOUT[0], TIMEOUT[1])
     }
+}
 
-    /// How long a beat waits for other members. One that misses it waits for two commits.
-    pub(super) fn gather(&self) -> Duration {
-        (self.slowest / 20).max(GATHER_MIN)
-    }
+/// How long a beat waits for other members. One that misses it waits for two commits, and then loses its turns if they
+/// are slow. The first slow commit comes without warning, so the wait does not depend on earlier ones.
+pub(super) fn gather_for(lease: Duration) -> Duration {
+    lease / GATHER_PARTS
 }
 
 /// The time after which another login starts beside one that has not ended.
