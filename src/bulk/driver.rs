@@ -119,9 +119,8 @@ impl Driver {
             state.wakers.resize(state.wakers.len().max(ticket.0 + 1), None);
             (ticket, state.queue.take_small_bulks(), state.queue.lingers_idly(ticket))
         });
-        // No other key can join, so the linger would only delay the records behind these turns.
-        if lingering.is_some_and(|turns| extension.is_backlog_behind(turns)) {
-            self.update(|state| state.queue.end_present_lingers(self.clock.now()));
+        if let Some(turns) = lingering {
+            self.end_useless_lingers(turns);
         }
         if let Some(size) = small_bulks {
             let unit = if self.limits.counts_records { "records" } else { "keys" };
@@ -147,6 +146,13 @@ impl Driver {
             }
             let fitting = records as f64 * self.limits.bytes_max as f64 / bytes as f64;
             turn = turn.into_first((fitting as usize).clamp(1, records - 1));
+        }
+    }
+
+    /// If no other key can join these `turns`, a linger only delays the records behind them.
+    fn end_useless_lingers(&self, turns: usize) {
+        if self.consumer.extension().is_backlog_behind(turns) {
+            self.update(|state| state.queue.end_present_lingers(self.clock.now()));
         }
     }
 
@@ -340,6 +346,11 @@ impl Future for Joined {
             match driver.update(|state| driver.next_action(state, own, cx.waker())) {
                 Action::Wait => return Poll::Pending,
                 Action::Linger(until) => {
+                    let lingering = lock(&driver.state).queue.lingers_idly(own);
+                    if let Some(turns) = lingering {
+                        // That wakes this turn.
+                        driver.end_useless_lingers(turns);
+                    }
                     ready!(linger.get_or_insert_with(|| driver.clock.timer()).poll_at(until, cx));
                 }
                 Action::Poll(part, call) => {

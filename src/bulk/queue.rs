@@ -278,6 +278,11 @@ impl Queue {
             let Entry::Ended(result) = self.entries.remove(ticket.0) else {
                 unreachable!("it has no part")
             };
+            if self.entries.len() == self.unfinished {
+                // They may have lingered for the successor of this turn.
+                let lingering = self.parts.iter().filter(|(_, it)| it.stage == Stage::Lingering);
+                self.woken.extend(lingering.map(|(_, it)| it.tickets[0]));
+            }
             return Step::Done(result);
         };
         let part = &self.parts[id.0];
@@ -384,13 +389,13 @@ impl Queue {
         self.unfinished -= usize::from(matches!(self.entries.remove(ticket.0), Entry::In(..)));
     }
 
-    /// If the turn lingers while its lane has no call, the number of turns without a result. A linger that the user has
+    /// If a first attempt lingers while its lane has no call, the number of turns without a result. A linger that the user has
     /// lengthened is meant to limit the calls, and so does not count.
     pub(super) fn lingers_idly(&self, ticket: Ticket) -> Option<usize> {
         let part = &self.parts[self.part_of(ticket)?.0];
         let is_default = self.limits.linger <= LINGER && !self.limits.counts_records;
-        (is_default && part.stage == Stage::Lingering && self.lanes[&part.lane].calls == 0)
-            .then_some(self.unfinished)
+        let lingers = part.stage == Stage::Lingering && part.lane.kind == LaneKind::New;
+        (is_default && lingers && self.lanes[&part.lane].calls == 0).then_some(self.unfinished)
     }
 
     /// The part whose running call has the turn.

@@ -39,7 +39,7 @@ fn eight_full_bulks_run_at_once_unless_the_concurrency_is_set() {
 #[test]
 fn a_backlog_of_few_or_skewed_keys_waits_for_no_linger() {
     const QUICK: Duration = Duration::from_micros(100);
-    let even = |keys| Vec::from_iter((0..1000).map(move |record| record % keys));
+    let even = |keys: usize| Vec::from_iter((0..1000).map(move |record| record % keys));
     let skewed = Vec::from_iter((1..=1024_usize).map(|record| record.trailing_zeros() as usize));
     for (keys, longest) in [(even(1), 1000), (even(20), 50), (skewed, 512)] {
         let site = Site::new(1, 0);
