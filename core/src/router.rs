@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 ///
 /// For the life of a log, the same key and partition count must give the same partition in every
 /// process and version. A file log stores the [`id`](Self::id) and checks it whenever it is opened,
-/// so change the id when the function changes. Kafka stores none, so nothing checks that producers agree.
+/// so change the id when the function changes. Kafka stores none, so its log infers it from the records.
 ///
 /// ```
 /// use procession_core::{Router, router};

@@ -29,6 +29,8 @@ pub enum Remedy {
     OAuthToken,
     /// The assignment strategy of a Kafka consumer group.
     Assignor,
+    /// Naming the partitioner of a Kafka topic.
+    Router,
     /// Stating the retention of a dead-letter or park topic.
     ParkRetention,
     /// Selecting one of the subscriptions that share a dead-letter or park log.
@@ -47,6 +49,7 @@ impl Remedy {
             Self::Tenants => "`ConsumerBuilder::tenant`",
             Self::OAuthToken => "`KafkaOptions::oauth_token`",
             Self::Assignor => "`KafkaOptions::protocol`",
+            Self::Router => "`KafkaOptions::router`",
             Self::ParkRetention => "`KafkaOptions::park_retention`",
             Self::OneSubscription => "`Letters::of_subscription`",
         }

@@ -96,8 +96,9 @@ fn status_explain_and_resize_name_an_open_transaction() {
     let of = format!("--subscription {name}");
     let consume = format!("consume {log} {of} --until-end");
     folder.ok(&consume);
+    // It chooses its partition itself, so its record says nothing about the topic's partitioner.
     let transaction = Transaction::open(&name);
-    folder.pipe("k\na\na\n", &format!("send {log} --key k")).ok();
+    folder.pipe("k\na\na\n", &format!("send {log} --key k -X partitioner=murmur2_random")).ok();
 
     let resize = format!("resize {log} --partitions 4 {of}");
     folder.run(&resize).fails(&["partition 0 has an open transaction at offset 0", "a lag of 3"]);

@@ -134,9 +134,9 @@ def test_a_confluent_group_is_taken_over_and_given_back(run: Run) -> None:
         f"procession consume {log} --subscription {topic}-2 --until-end -X group.protocol=consumer"
     ).text()
     assert again.count("\torder-") == len(by_key[0]), "expected every record under the new protocol"
-    send = f"printf 'k\\norder-1\\n' | procession send {log} --key k"
-    assert "overtake" not in run.shell(f"{send} -X partitioner=consistent_random").text(), "expected no warning"
-    assert "-X partitioner=consistent_random" in run.shell(send, 1).text(), "expected a refusal of the partitioner"
+    run.shell(f"(echo k; seq -f order-%g 0 29) | procession send {log} --key k")
+    records = map(json.loads, run.shell(f"procession cat {log} --json").text().splitlines())
+    assert len({(it["key"], it["partition"]) for it in records}) == 30, "expected each key in one partition"
 
 
 def test_logins_with_java_properties_and_expiring_tokens(run: Run) -> None:

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use procession_core::{Router, RouterId};
 
-/// The Java client's default partitioner (murmur2), and the default of this crate. Matches
+/// The Java client's default partitioner (murmur2), which an empty topic gets. Matches
 /// librdkafka's `partitioner=murmur2` and `murmur2_random`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Murmur2;

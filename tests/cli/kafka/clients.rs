@@ -1,5 +1,6 @@
 //! Token commands, the properties of other clients, and several topics.
 
+use std::collections::HashSet;
 use std::net::TcpListener;
 
 use procession::KafkaLog;
@@ -67,20 +68,18 @@ fn a_bad_token_command_or_java_property_gets_a_remedy_and_shows_no_secret() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_key_of_another_partitioner_is_explained_and_send_refuses_it() {
+fn a_key_of_another_partitioner_is_explained() {
     let (folder, name) = (Folder::new(), topic("cli-crc"));
     let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
     folder.ok(&format!(
         "consume {log} --subscription {name} --until-end -X partition.assignment.strategy=range"
     ));
-    let send = |options: &str| folder.pipe("k\na\n", &format!("send {log} --key k{options}")).err;
-    for _ in 0..2 {
-        assert!(!send(" -X partitioner=consistent_random").contains("overtake"));
+    for options in [" -X partitioner=consistent_random", ""] {
+        folder.pipe("k\na\n", &format!("send {log} --key k{options}")).ok();
     }
     let explain = format!("explain {log} a --subscription {name}");
     let found = folder.fields(&explain, "unfinished partition routed_partition");
     assert_eq!(found, serde_json::json!([2, 1, 0]));
-    assert!(send("").contains("-X partitioner=consistent_random"));
 
     // Once the key is parked, the backlog no longer shows its partition.
     let park = format!("--park kafka://{}/{}", variable("PROCESSION_KAFKA"), topic("cli-crc-park"));
@@ -149,21 +148,19 @@ fn equal_keys_of_several_topics_are_parked_and_redriven_separately() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn send_follows_the_partitioner_that_a_topic_began_with() {
     let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
-    let send = format!("send kafka://{brokers}/{} --key k", topic("cli-crc"));
-    let keys = |prefix| {
-        format!("k\n{}", Vec::from_iter((0..600).map(|n| format!("{prefix}{n}\n"))).concat())
-    };
-    let right = "-X partitioner=consistent_random";
-    folder.write("in.csv", keys("a"));
-    folder.ok(&format!("{send} --file in.csv {right}"));
-    folder.run(&format!("{send} --file in.csv")).fails(&[right, "Sent 0"]);
-    folder.pipe(keys("b") + "a599\n", &send).fails(&[right, "Sent 0"]);
-    for _ in 0..2 {
-        let ended = folder.pipe(keys("b"), &send);
-        assert!(ended.code == Some(0) && ended.err.contains(right), "{ended:?}");
-    }
-    let ended = folder.pipe(keys("a"), &format!("{send} {right}"));
-    assert!(ended.code == Some(0) && !ended.err.contains("murmur2"), "{ended:?}");
+    let log = format!("kafka://{brokers}/{}", topic("cli-crc"));
+    let keys = format!("k\n{}", Vec::from_iter((0..200).map(|n| format!("a{n}\n"))).concat());
+    let send = |options: &str| folder.pipe(&keys, &format!("send {log} --key k{options}"));
+    send(" -X partitioner=consistent_random").ok();
+    send("").ok();
+    let records = folder.run(&format!("cat {log} --json")).json();
+    let places = records.iter().map(|it| format!("{} {}", it["key"], it["partition"]));
+    assert_eq!((records.len(), places.collect::<HashSet<_>>().len()), (400, 200));
+
+    // Now two partitioners have written it.
+    send(" -X partitioner=murmur2_random").ok();
+    send("").fails(&["-X partitioner=", "consistent_random", "Sent 0"]);
+    send(" -X partitioner=consistent_random").ok();
 }
 
 #[test]

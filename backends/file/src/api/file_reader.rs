@@ -248,6 +248,10 @@ impl Log for FileReader {
         None
     }
 
+    async fn settle_router(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         Ok(None)
     }

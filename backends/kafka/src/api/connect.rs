@@ -13,7 +13,7 @@ use regex_lite::Regex;
 use super::commands::with_grants;
 use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
-use super::partitioner::PartitionerCheck;
+use super::partitioner::Partitioner;
 use super::source_check::{SourceCheck, starts_with_claim};
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
@@ -231,7 +231,6 @@ pub(super) fn assemble(
         absorbs: false,
         record_bytes_max: limits.record_bytes_max(),
     };
-    let partitioner_check = PartitionerCheck::new(&options, partitions);
     let state = Arc::new_cyclic(|state: &Weak<TopicState>| {
         let (state, config) = (Weak::clone(state), limits.config(&options.settings));
         let refresh = Box::new(move || TopicState::refresh_in_background(&state));
@@ -264,14 +263,14 @@ pub(super) fn assemble(
         }
     });
     let sender = Sender::new(Arc::clone(&state.producer));
+    let partitioner = Partitioner::new(&state, clients, sender);
     KafkaLog(Arc::new(Shared {
         state,
         cluster,
-        sender,
+        partitioner,
         cleanup: Mutex::new(cleanup),
         cleanup_read_at: Mutex::default(),
         source_check: SourceCheck::default(),
-        partitioner_check,
         clients: Arc::clone(clients),
     }))
 }

@@ -11,12 +11,11 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::partitioner::{PartitionerCheck, PartitionerMismatch};
+use super::partitioner::Partitioner;
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
 use super::{growth, origins};
-use crate::append::Sender;
 use crate::cluster::{Clients, MetadataClient, describe, name_hash, without_id};
 use crate::config::KafkaOptions;
 use crate::support::errors::{from_code, kind_of};
@@ -48,7 +47,7 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 /// While a partition's leader changes, librdkafka can store the records in flight twice, or give one an unknown outcome.
 /// `max.in.flight=1` avoids both, and costs a round trip for each batch.
 ///
-/// All producers of a topic must use the same partitioner; see [`KafkaOptions::router`].
+/// All producers of a topic must use the same partitioner, so the log adopts the topic's; see [`KafkaOptions::router`].
 ///
 /// [`resize`](Log::resize) only adds partitions. Unless [`KafkaOptions::growth_barrier`] is set, stop the producers
 /// first: it refuses while a subscription is not [drained](Self::check_drained).
@@ -129,13 +128,12 @@ pub(super) struct Shared {
     pub(super) state: Arc<TopicState>,
     /// The cluster id.
     pub(super) cluster: String,
-    pub(super) sender: Sender,
+    pub(super) partitioner: Partitioner,
     /// As of connecting or the last refresh, or why the topic's properties could not be read.
     pub(super) cleanup: Mutex<Result<CleanupPolicy, Code>>,
     /// When the last refresh of `cleanup` began.
     pub(super) cleanup_read_at: Mutex<Option<Instant>>,
     pub(super) source_check: SourceCheck,
-    pub(super) partitioner_check: PartitionerCheck,
     pub(super) clients: Arc<Clients>,
 }
 
@@ -153,12 +151,6 @@ impl KafkaLog {
     /// ```
     pub fn connect(brokers: impl Into<String>, topic: impl Into<String>) -> KafkaOptions {
         KafkaOptions::new(brokers.into(), topic.into())
-    }
-
-    /// Checks the partitioner as a producer does, but now. For the CLI; not a public API.
-    #[doc(hidden)]
-    pub async fn check_partitioner(&self) -> Option<PartitionerMismatch> {
-        self.0.partitioner_check.run(&self.0.state).await
     }
 
     /// Creates a producer with default settings. Use [`Producer::builder`] to change them.
@@ -229,6 +221,10 @@ impl Log for KafkaLog {
         self.0.state.info()
     }
 
+    async fn settle_router(&self) -> Result<(), Error> {
+        self.0.partitioner.settle().await
+    }
+
     fn cleanup_policy(&self) -> CleanupPolicy {
         let cleanup = *lock(&self.0.cleanup);
         let mut policy = cleanup.unwrap_or_else(|code| {
@@ -262,11 +258,7 @@ impl Log for KafkaLog {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        let info = self.info();
-        if self.0.partitioner_check.is_due_for(&info, &batch) {
-            self.0.partitioner_check.start(&self.0.state, &self.0.clients);
-        }
-        self.0.sender.append(&info, batch)
+        self.0.partitioner.append(batch)
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

@@ -1,290 +1,330 @@
-//! Detects that a topic's other producers choose other partitions than this log does.
+//! Adopts the partitioner of a topic's other producers, and holds the first sends until it is known.
+//!
+//! ```text
+//!  append ──> held ──> thread: sample ──> fit ──> `LogInfo::router` ──> route again ──> Sender
+//! ```
+//!
+//! A `Producer` routes at its call, so possibly before the router is known. Its batches are the ones with a permit, and
+//! only they start a sample, are routed again, or are refused. Other callers, such as the writer of dead letters,
+//! choose partitions themselves or have awaited `Log::settle_router`.
 
-use std::collections::HashSet;
+mod fit;
+mod sample;
+
+use std::collections::VecDeque;
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
+use std::thread::{self, ThreadId};
+use std::time::{Duration, Instant};
 
+use futures::channel::oneshot;
 use futures::executor::block_on;
+use futures::future::{Either, select};
 use procession_core::{
-    Batch, Budget, Error, GroupKey, LETTER_HEADER, LogInfo, Offset, Partition, Position, Record,
-    Router, Stored, Want,
+    Appending, Batch, Error, ErrorKind, LogInfo, OneOrMany, Outcome, Partition, Record, Remedy,
 };
 
+use self::fit::Known;
 use super::topic_state::TopicState;
-use crate::cluster::{Clients, Isolation};
-use crate::config::KafkaOptions;
-use crate::read::Reader;
-use crate::router::{ConsistentCrc32, Fnv1a, Murmur2};
-use crate::support::spawn;
+use crate::append::Sender;
+use crate::cluster::Clients;
+use crate::support::errors::spawn_failed;
+use crate::support::{lock, sleep_until, spawn};
 
-/// The samples are the oldest and the newest records of the first partitions that have any.
-const RECORDS: u64 = 32;
-const PARTITIONS: usize = 8;
-/// A producer warns only if a partitioner places so many keys that chance would do so once in 2^16 topics.
-const EVIDENCE_BITS: f64 = 16.0;
-const KNOWN: [Known; 3] = [
-    Known { property: "murmur2_random", name: "Murmur2", router: &Murmur2 },
-    Known { property: "consistent_random", name: "ConsistentCrc32", router: &ConsistentCrc32 },
-    Known { property: "fnv1a_random", name: "Fnv1a", router: &Fnv1a },
-];
+/// How long dropping the log waits for a sample, if it holds records.
+const CLOSE_WITHIN: Duration = Duration::from_secs(10);
+/// The pause after a failed sample, and how often held records are checked for their timeout.
+const TICK: Duration = Duration::from_millis(250);
+/// The default of `delivery.timeout.ms`.
+const DELIVERY_TIMEOUT_MS: u64 = 300_000;
 
-/// The topic has records in other partitions than this log chooses. For the CLI; not a public API.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct PartitionerMismatch {
-    /// How many records of the sample are elsewhere.
-    pub misplaced: usize,
-    /// The size of the sample.
-    pub sampled: usize,
-    /// Whether the sample has the newest records, or the oldest.
-    pub is_recent: bool,
-    /// The value of librdkafka's `partitioner` that fits the topic.
-    pub fitting: Option<&'static str>,
-    /// Whether the oldest records fit this log's router.
-    pub was_own: bool,
-    /// The keys that were sampled if the default router is certainly wrong, and otherwise none.
-    pub endangered: HashSet<GroupKey>,
+/// The way of every append to the [`Sender`].
+pub(super) struct Partitioner {
+    gate: Arc<Gate>,
+    sender: Arc<Sender>,
 }
 
-/// The check that a log makes once, when it first sends a record by its key.
-pub(super) struct PartitionerCheck {
-    is_due: AtomicBool,
+/// Shared with the thread, which must not keep the sender from being dropped with the log.
+struct Gate {
+    state: Arc<TopicState>,
+    clients: Arc<Clients>,
+    sender: Weak<Sender>,
+    /// Once the router is settled: whether it differs from the one that the log connected with.
+    has_changed: OnceLock<bool>,
+    /// The router is settled and nothing is held, so appends need no lock.
+    is_open: AtomicBool,
+    queue: Mutex<Queue>,
+    thread_ended: Condvar,
 }
 
-impl PartitionerCheck {
-    pub(super) fn new(options: &KafkaOptions, partitions: NonZeroU32) -> Self {
-        Self { is_due: AtomicBool::new(!options.names_router && partitions.get() > 1) }
-    }
+#[derive(Default)]
+struct Queue {
+    /// In call order. Their permits bound them.
+    held: VecDeque<Held>,
+    /// Calls of `settle`, which get the result of the next sample.
+    waiters: Vec<oneshot::Sender<Result<(), Error>>>,
+    /// While it runs, every append is held, so that none overtakes.
+    thread: Option<ThreadId>,
+}
 
-    /// Makes the check now, instead of in the background. It also reports what growth could explain.
-    pub(super) async fn run(&self, state: &TopicState) -> Option<PartitionerMismatch> {
-        self.is_due.store(false, Ordering::Relaxed);
-        let info = state.info();
-        if info.partitions.get() == 1 {
-            return None;
-        }
-        // A producer need not have the right to read.
-        let samples = Samples::read(&state.reader, &info).await.ok()?;
-        samples.mismatch(&*info.router, state.options.names_router)
-    }
+struct Held {
+    batch: Batch,
+    since: Instant,
+    reply: oneshot::Sender<Appending>,
+}
 
-    /// Whether to start the check, because the router has placed a record of this batch. Dead letters, controls and progress go to
-    /// partitions that do not depend on their keys.
-    pub(super) fn is_due_for(&self, info: &LogInfo, batch: &Batch) -> bool {
-        let is_routed = |(partition, record): &(Partition, Record)| {
-            routed_key(record).is_some_and(|key| {
-                info.router.route(key.as_ref(), info.partitions) == partition.get()
-            })
+impl Partitioner {
+    pub(super) fn new(state: &Arc<TopicState>, clients: &Arc<Clients>, sender: Sender) -> Self {
+        let sender = Arc::new(sender);
+        // With one partition, all partitioners agree.
+        let is_settled = state.options.names_router || state.info().partitions == NonZeroU32::MIN;
+        let gate = Gate {
+            state: Arc::clone(state),
+            clients: Arc::clone(clients),
+            sender: Arc::downgrade(&sender),
+            has_changed: if is_settled { OnceLock::from(false) } else { OnceLock::new() },
+            is_open: AtomicBool::new(is_settled),
+            queue: Mutex::default(),
+            thread_ended: Condvar::new(),
         };
-        self.is_due.load(Ordering::Relaxed) && batch.records.as_slice().iter().any(is_routed)
+        Self { gate: Arc::new(gate), sender }
     }
 
-    /// Never blocks. The thread does not hold the log, so that dropping the log still completes its sends.
-    pub(super) fn start(&self, state: &Arc<TopicState>, clients: &Arc<Clients>) {
-        if !self.is_due.swap(false, Ordering::Relaxed) {
+    pub(super) fn sender(&self) -> &Sender {
+        &self.sender
+    }
+
+    /// Resolves when the router is final, or one sample has failed.
+    pub(super) async fn settle(&self) -> Result<(), Error> {
+        if self.gate.has_changed.get().is_some() {
+            return Ok(());
+        }
+        let (reply, result) = oneshot::channel();
+        {
+            let mut queue = lock(&self.gate.queue);
+            self.gate.start(&mut queue)?;
+            queue.waiters.push(reply);
+        }
+        result.await.unwrap_or_else(|_| Err(self.gate.error(ErrorKind::Closed)))
+    }
+
+    /// Never blocks on the brokers.
+    pub(super) fn append(&self, batch: Batch) -> Appending {
+        let gate = &self.gate;
+        if gate.is_open.load(Ordering::Acquire) {
+            return gate.pass(&self.sender, batch);
+        }
+        let mut queue = lock(&gate.queue);
+        if queue.thread.is_none() && gate.may_pass(&batch) {
+            drop(queue);
+            return gate.pass(&self.sender, batch);
+        }
+        if let Err(error) = gate.start(&mut queue) {
+            drop(queue);
+            return refuse(batch, &error);
+        }
+        let (count, (reply, released)) = (batch.records.len(), oneshot::channel());
+        queue.held.push_back(Held { batch, since: Instant::now(), reply });
+        drop(queue);
+        Appending::from_future(async move {
+            let Ok(appending) = released.await else {
+                let error = Error::new(ErrorKind::Unknown, "append to a topic");
+                return (0..count).map(|_| Outcome::Unknown(error.clone())).collect();
+            };
+            appending.await
+        })
+    }
+}
+
+impl Drop for Partitioner {
+    /// Waits, up to a deadline, until the held records have reached the sender.
+    fn drop(&mut self) {
+        let queue = lock(&self.gate.queue);
+        // A waker or a permit may drop the last handle on that thread, which then finishes its release.
+        if queue.thread == Some(thread::current().id()) {
             return;
         }
-        let (state, clients) = (Arc::downgrade(state), Arc::clone(clients));
-        let check = move || {
-            let _alone = clients.await_background_read();
-            let Some(state) = state.upgrade() else { return };
-            let (info, partitions) = (state.info(), state.info().partitions.get() as usize);
-            // Its own reader, so that no read of the log waits for this one.
-            let reader = Reader::new(&state.options, &clients, Isolation::Configured, partitions);
-            drop(state);
-            report(&info, block_on(Samples::read(&reader, &info)));
+        let is_releasing = || Arc::strong_count(&self.sender) > 1;
+        let is_busy = |queue: &mut Queue| {
+            queue.thread.is_some() && (!queue.held.is_empty() || is_releasing())
         };
-        if let Err(error) = spawn("check", check) {
-            tracing::warn!(target: "procession::kafka",
-                "cannot spawn a thread to check the partitioner: {error}");
+        let waited = self.gate.thread_ended.wait_timeout_while(queue, CLOSE_WITHIN, is_busy);
+        let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let held = std::mem::take(&mut queue.held);
+        drop(queue);
+        let error = self.gate.error(ErrorKind::Closed).with_hint("the log was dropped first");
+        for Held { batch, reply, .. } in held {
+            drop(reply.send(refuse(batch, &error)));
         }
     }
 }
 
-fn report(info: &LogInfo, samples: Result<Samples, Error>) {
-    let topic = &info.name;
-    match samples.map(|samples| samples.other_partitioner(&*info.router)) {
-        Ok(Some(Known { property, name, .. })) => tracing::warn!(
-            target: "procession::kafka",
-            "topic {topic:?} has records from the partitioner {property}, but this producer chooses partitions as the \
-             Java client does, so its records can overtake them; pass `{name}` to `KafkaOptions::router` (in the CLI, \
-             `-X partitioner={property}`), or `Murmur2` to keep this choice"
-        ),
-        Ok(None) => tracing::debug!(
-            target: "procession::kafka",
-            "topic {topic:?} shows no other partitioner"
-        ),
-        // A producer need not have the right to read.
-        Err(error) => tracing::debug!(
-            target: "procession::kafka",
-            "cannot check the partitioner of topic {topic:?}: {error}"
-        ),
+impl Gate {
+    fn may_pass(&self, batch: &Batch) -> bool {
+        self.has_changed.get().is_some() || !is_from_producer(batch)
     }
-}
 
-/// The key, if it decides the record's partition. librdkafka sends an empty key to any partition.
-fn routed_key(record: &Record) -> Option<&GroupKey> {
-    record.key().filter(|key| **key != "" && record.headers().get(LETTER_HEADER).is_none())
-}
+    fn pass(&self, sender: &Sender, mut batch: Batch) -> Appending {
+        let info = self.state.info();
+        // Not only held batches: one may have waited in its producer since before the sample.
+        if self.has_changed.get() == Some(&true) && is_from_producer(&batch) {
+            route_again(&info, &mut batch.records);
+        }
+        sender.append(&info, batch)
+    }
 
-#[derive(Clone, Copy)]
-struct Known {
-    /// The value of librdkafka's `partitioner`.
-    property: &'static str,
-    name: &'static str,
-    router: &'static dyn Router,
-}
+    /// Starts the thread, unless it runs.
+    fn start(self: &Arc<Self>, queue: &mut Queue) -> Result<(), Error> {
+        if queue.thread.is_none() {
+            let gate = Arc::clone(self);
+            let started = spawn("sample", move || gate.run());
+            let started = started.map_err(|cause| spawn_failed(self.operation(), &cause))?;
+            queue.thread = Some(started.thread().id());
+        }
+        Ok(())
+    }
 
-struct Samples {
-    old: Sample,
-    recent: Sample,
-}
-
-impl Samples {
-    async fn read(reader: &Reader, info: &Arc<LogInfo>) -> Result<Self, Error> {
-        // The check must not change the partition count that the log sends with.
-        let known = || {
-            let info = Arc::clone(info);
-            move || Ok(info)
-        };
-        let starts = reader.ends(known(), Position::Earliest).await?;
-        let ends = reader.ends(known(), Position::End).await?;
-        let filled = starts.into_iter().zip(ends).zip(0..).filter(|((start, end), _)| start < end);
-        let empty = || Sample { keys: Vec::new(), partitions: info.partitions };
-        let (mut old, mut recent) = (empty(), empty());
-        for ((start, end), number) in filled.take(PARTITIONS) {
-            let length = end.get() - start.get();
-            let oldest = (start, RECORDS.min(length.div_ceil(4)));
-            let newest = (Offset::new(end.get() - RECORDS.min(length)), RECORDS);
-            for (sample, (from, records)) in [(&mut old, oldest), (&mut recent, newest)] {
-                let (partition, max) = (Partition::new(number), Budget::new(records, 1 << 20));
-                for chunk in reader.read(known(), &[Want { partition, from, max }], max).await? {
-                    sample.add(partition, &chunk.records);
-                }
+    /// Takes samples until nothing waits. A failure is not remembered, because a permission may be granted later.
+    fn run(&self) {
+        let mut is_reported = false;
+        loop {
+            let result = self.adopt();
+            let transient = result.as_ref().err().filter(|error| error.is_retryable());
+            if let Some(error) = transient
+                && !std::mem::replace(&mut is_reported, true)
+            {
+                tracing::warn!(target: "procession::kafka", "sends wait: {error}");
             }
-        }
-        Ok(Self { old, recent })
-    }
-
-    fn other_partitioner(&self, own: &dyn Router) -> Option<Known> {
-        self.old.other_partitioner(own).or_else(|| self.recent.other_partitioner(own))
-    }
-
-    fn mismatch(self, own: &dyn Router, is_named: bool) -> Option<PartitionerMismatch> {
-        let Self { old, recent } = self;
-        let (first, latest) = (old.better_than(own), recent.better_than(own));
-        // The recent records may be from an earlier run of this producer.
-        let is_recent = recent.misses(own) > 0;
-        if !is_recent && (first.is_none() || is_named) {
-            return None;
-        }
-        let sample = if is_recent { &recent } else { &old };
-        let (misplaced, sampled) = (sample.misses(own), sample.keys.len());
-        let was_own = !old.keys.is_empty() && old.misses(own) == 0;
-        let fitting = first.or(latest).filter(|it| !was_own || old.misses(it.router) == 0);
-        let is_certain = !is_named && fitting.is_some_and(|it| recent.misses(it.router) == 0);
-        let keys = old.keys.into_iter().chain(recent.keys).map(|(key, _)| key);
-        Some(PartitionerMismatch {
-            misplaced,
-            sampled,
-            is_recent,
-            fitting: fitting.map(|it| it.property),
-            was_own,
-            endangered: if is_certain { keys.collect() } else { HashSet::new() },
-        })
-    }
-}
-
-struct Sample {
-    keys: Vec<(GroupKey, Partition)>,
-    partitions: NonZeroU32,
-}
-
-impl Sample {
-    fn add(&mut self, partition: Partition, records: &[Stored]) {
-        let keys = records.iter().filter_map(|stored| routed_key(&stored.record));
-        self.keys.extend(keys.map(|key| (key.clone(), partition)));
-    }
-
-    fn fits(&self, router: &dyn Router, (key, partition): &(GroupKey, Partition)) -> bool {
-        router.route(key.as_ref(), self.partitions) == partition.get()
-    }
-
-    fn misses(&self, router: &dyn Router) -> usize {
-        self.keys.iter().filter(|it| !self.fits(router, it)).count()
-    }
-
-    /// The known partitioner that best explains the sample, if it does so clearly better than `own`.
-    fn better_than(&self, own: &dyn Router) -> Option<Known> {
-        let best = KNOWN.into_iter().min_by_key(|it| self.misses(it.router));
-        best.filter(|it| 2 * self.misses(it.router) < self.misses(own))
-    }
-
-    /// The known partitioner that explains nine tenths of the keys that `own` does not. If growth has moved them, or
-    /// their producer chose partitions itself, it explains each only by chance.
-    fn other_partitioner(&self, own: &dyn Router) -> Option<Known> {
-        let misplaced: HashSet<_> = self.keys.iter().filter(|it| !self.fits(own, it)).collect();
-        let bits_per_key = f64::from(self.partitions.get()).log2();
-        KNOWN.into_iter().find(|known| {
-            let explained = misplaced.iter().filter(|it| self.fits(known.router, it));
-            // FNV-1a deals out keys that differ only in their last byte in turn, as a producer might. They count once.
-            let ignored = usize::from(known.router.id() == Fnv1a.id());
-            let stems: HashSet<_> = (explained.clone())
-                .map(|(key, _)| &key.as_bytes()[..key.as_bytes().len() - ignored])
-                .collect();
-            10 * explained.count() >= 9 * misplaced.len()
-                && stems.len() as f64 * bits_per_key >= EVIDENCE_BITS
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The partitioner that is blamed if `place` has chosen the partitions of these keys.
-    fn blamed(
-        partitions: u32,
-        keys: impl Iterator<Item = u32>,
-        place: impl Fn(u32, &[u8]) -> u32,
-    ) -> Option<&'static str> {
-        let place = |number| {
-            let key = GroupKey::from(format!("case-{number}"));
-            let partition = Partition::new(place(number, key.as_ref()));
-            (key, partition)
-        };
-        let sample = Sample { keys: keys.map(place).collect(), partitions: count(partitions) };
-        sample.other_partitioner(&Murmur2).map(|it| it.name)
-    }
-
-    fn count(partitions: u32) -> NonZeroU32 {
-        NonZeroU32::new(partitions).unwrap()
-    }
-
-    #[test]
-    fn another_partitioner_is_named_also_beside_this_one() {
-        for partitions in [2, 3, 4, 12, 100] {
-            for Known { name, router, .. } in &KNOWN[1..] {
-                let place = |number: u32, key: &[u8]| match number % 3 {
-                    0 => Murmur2.route(key, count(partitions)),
-                    _ => router.route(key, count(partitions)),
-                };
-                let keys = (0..96).map(|number| number * 7);
-                assert_eq!(blamed(partitions, keys, place), Some(*name), "{partitions}");
+            self.release(&result);
+            let waiters = std::mem::take(&mut lock(&self.queue).waiters);
+            for waiter in waiters {
+                drop(waiter.send(result.clone()));
+            }
+            let mut queue = lock(&self.queue);
+            if queue.held.is_empty() && queue.waiters.is_empty() {
+                queue.thread = None;
+                self.is_open.store(result.is_ok(), Ordering::Release);
+                self.thread_ended.notify_all();
+                return;
+            }
+            drop(queue);
+            if transient.is_some() {
+                thread::sleep(TICK);
             }
         }
     }
 
-    #[test]
-    fn neither_growth_nor_chosen_partitions_are_blamed_on_a_partitioner() {
-        for (from, to) in [(1, 2), (2, 3), (2, 4), (4, 6), (4, 8), (12, 24)] {
-            for (first, keys) in (0..40).flat_map(|n| [1, 3, 8, 20, 64].map(|it| (n * 64, it))) {
-                let keys = first..first + keys;
-                let before = |_, key: &[u8]| Murmur2.route(key, count(from));
-                assert_eq!(blamed(to, keys.clone(), before), None, "{from} to {to}, {keys:?}");
-                assert_eq!(blamed(to, keys.clone(), |number, _| number % to), None, "{keys:?}");
+    /// Reads a sample and publishes the router that fits it. Blocks.
+    fn adopt(&self) -> Result<(), Error> {
+        if self.has_changed.get().is_some() {
+            return Ok(());
+        }
+        let mut reading = pin!(sample::read(&self.state, &self.clients));
+        let slow = self.error(ErrorKind::Timeout).with_hint("the brokers did not respond in time");
+        let slow = Err(slow);
+        let sample = loop {
+            let tick = pin!(sleep_until(Instant::now() + TICK));
+            match block_on(select(reading.as_mut(), tick)) {
+                Either::Left((sample, _)) => break sample.map_err(|it| self.unreadable(it))?,
+                Either::Right(_) => self.release(&slow),
             }
+        };
+        let Some(Known { name, router }) = sample.partitioner() else {
+            let hint = "its records fit none of the partitioners of Java, librdkafka and Sarama, or several wrote \
+                        them, so new records could overtake them; name the one to use with";
+            return Err(self
+                .error(ErrorKind::Mismatch)
+                .with_hint(hint)
+                .with_remedy(Remedy::Router));
+        };
+        let mut info = lock(&self.state.info);
+        let has_changed = router.id() != info.router.id();
+        Arc::make_mut(&mut info).router = router;
+        drop(info);
+        self.has_changed.get_or_init(|| has_changed);
+        tracing::debug!(target: "procession::kafka",
+            "topic {:?} gets the partitioner {name}", self.state.options.topic);
+        Ok(())
+    }
+
+    /// Sends or refuses held batches in order. After a transient failure, a batch waits until its delivery timeout.
+    fn release(&self, result: &Result<(), Error>) {
+        let sender = self.sender.upgrade();
+        let timeout = self.delivery_timeout();
+        let is_final = result.as_ref().is_err_and(|error| !error.is_retryable());
+        let is_due = |held: &mut Held| {
+            is_final || self.may_pass(&held.batch) || held.since.elapsed() >= timeout
+        };
+        loop {
+            // Unlocked afterwards, because a released permit may call `append` again.
+            let next = lock(&self.queue).held.pop_front_if(is_due);
+            let Some(Held { batch, reply, .. }) = next else { break };
+            let appending = match (&sender, result) {
+                (Some(sender), _) if self.may_pass(&batch) => self.pass(sender, batch),
+                (_, Err(error)) => refuse(batch, error),
+                (_, Ok(())) => refuse(batch, &self.error(ErrorKind::Closed)),
+            };
+            drop(reply.send(appending));
         }
     }
+
+    fn delivery_timeout(&self) -> Duration {
+        let settings = &self.state.options.settings;
+        let names = ["delivery.timeout.ms", "message.timeout.ms"];
+        let name = names.into_iter().find(|name| settings.get(name).is_some()).unwrap_or(names[0]);
+        let timeout = settings.millis(name, DELIVERY_TIMEOUT_MS);
+        if timeout.is_zero() { Duration::MAX } else { timeout }
+    }
+
+    /// Gives a failed read a kind that blames no record of the sender.
+    fn unreadable(&self, cause: Error) -> Error {
+        let (kind, advice) = match cause.kind() {
+            kind @ (ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::NotFound) => {
+                (kind, None)
+            }
+            // Retention or a new leader has moved the offsets meanwhile.
+            ErrorKind::Trimmed | ErrorKind::NotYetWritten => (ErrorKind::Unavailable, None),
+            ErrorKind::Denied => (ErrorKind::Denied, Some("grant Read on the topic, or name")),
+            _ => (ErrorKind::Mismatch, Some("name")),
+        };
+        match advice {
+            Some(advice) => (self.error(kind))
+                .with_hint(format!("{cause}; {advice} the partitioner of its producers with"))
+                .with_remedy(Remedy::Router),
+            None => self.error(kind).with_hint(cause.to_string()),
+        }
+    }
+
+    fn error(&self, kind: ErrorKind) -> Error {
+        Error::new(kind, self.operation())
+    }
+
+    fn operation(&self) -> String {
+        format!("find the partitioner of topic {:?}", self.state.options.topic)
+    }
+}
+
+const fn is_from_producer(batch: &Batch) -> bool {
+    batch.permit.is_some()
+}
+
+fn route_again(info: &LogInfo, records: &mut OneOrMany<(Partition, Record)>) {
+    let records = match records {
+        OneOrMany::One(one) => std::slice::from_mut(one),
+        OneOrMany::Many(many) => many,
+    };
+    for (partition, record) in records {
+        // Other records without a key are spread.
+        if record.key().is_some() || record.is_serial() {
+            let key = record.key().map_or(&[][..], AsRef::as_ref);
+            *partition = Partition::new(info.router.route(key, info.partitions));
+        }
+    }
+}
+
+fn refuse(batch: Batch, error: &Error) -> Appending {
+    let refused = |(_, record)| Outcome::Refused(record, error.clone());
+    Appending::ready(batch.records.into_iter().map(refused).collect::<OneOrMany<_>>())
 }

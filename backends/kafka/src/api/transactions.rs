@@ -51,8 +51,6 @@ pub(super) fn producer(
     let instance = settings.get("group.instance.id").filter(|id| !id.is_empty());
     let random = || format!("{:016x}", RandomState::new().hash_one(group));
     let id = format!("{group}/{}", instance.map_or_else(random, str::to_owned));
-    // Records in a transaction do not pass through `append`.
-    topics.iter().for_each(|log| log.0.partitioner_check.start(&log.0.state, &log.0.clients));
     let parts =
         |log: &KafkaLog| (Arc::new(log.clone()) as Arc<dyn Log>, Arc::clone(&log.0.state.producer));
     let logs = topics.iter().map(parts).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rdkafka::error::KafkaResult;
@@ -34,7 +34,6 @@ pub(crate) struct Clients {
     /// Oldest first.
     occasional_readers: Mutex<VecDeque<CloseReader>>,
     is_producer_valid: Mutex<bool>,
-    background_read: Mutex<()>,
     has_unchecked_topic: AtomicBool,
 }
 
@@ -75,7 +74,6 @@ impl Clients {
             pool: Pool::new(close),
             occasional_readers: Mutex::default(),
             is_producer_valid: Mutex::default(),
-            background_read: Mutex::default(),
             has_unchecked_topic: AtomicBool::default(),
         }
     }
@@ -135,11 +133,6 @@ impl Clients {
         if let Some(close) = oldest.flatten() {
             close();
         }
-    }
-
-    /// Blocks until no other background read runs, so that many topics do not open a client each at once.
-    pub(crate) fn await_background_read(&self) -> MutexGuard<'_, ()> {
-        lock(&self.background_read)
     }
 
     /// Returns true once. Credentials that may not read one topic's properties usually may read none.

@@ -38,7 +38,7 @@ use crate::router::{Murmur2, splits_partitions};
 /// |---|---|---|
 /// | Consume | Topic, and the subscription's consumer group | Read |
 /// | Read with `Log::read` | Topic | Read |
-/// | Produce | Topic | Write |
+/// | Produce, also outputs | Topic | Write; also Read, unless you name the [`router`](Self::router) |
 /// | Produce, before Kafka 2.8 | Also the cluster | IdempotentWrite |
 /// | Dead-letter, park or redrive | The dead-letter or park topic | Read and Write |
 /// | Store controls, or progress that overflows | The controls or progress topic | Read and Write |
@@ -168,13 +168,15 @@ impl KafkaOptions {
 
     /// Sets the partitioner that maps keys to partitions when sending. It does not affect reading.
     ///
-    /// The default is [`Murmur2`], as in the Java client. Choose the one that the topic's other
-    /// producers use, so that all records of a key share a partition. **rdkafka's default is
-    /// [`ConsistentCrc32`](crate::ConsistentCrc32).**
+    /// All records of a key must share a partition, so by default the log adopts the partitioner of the topic's other
+    /// producers. Its first sends wait while it reads up to 512 records. It then uses [`Murmur2`] (Java),
+    /// [`ConsistentCrc32`](crate::ConsistentCrc32) (librdkafka) or [`Fnv1a`](crate::Fnv1a) (Sarama), whichever explains
+    /// nine tenths of their keys, also with earlier partition counts. An empty topic gets `Murmur2`, and so does one with
+    /// a single partition, which is not read.
     ///
-    /// Unless you call this, the log reads up to 512 records in the background when it first sends, and logs a warning
-    /// if their partitions fit another known partitioner. No send waits for that. It needs the Read permission, and
-    /// up to 16 keys that are elsewhere than this router would put them.
+    /// If none fits, sends are refused with [`Mismatch`](ErrorKind::Mismatch). Without the Read permission they are
+    /// refused with [`Denied`](ErrorKind::Denied), even while the topic is empty. Call this method in both cases, and if
+    /// other clients will share a topic that is still empty. The log then reads and checks nothing.
     pub fn router(mut self, router: impl Router + 'static) -> Self {
         self.router = Arc::new(router);
         self.names_router = true;

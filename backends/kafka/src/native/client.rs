@@ -66,6 +66,8 @@ pub(crate) struct Metadata {
     pub(crate) origin: i32,
     /// Each topic's name, with its partition count or its error.
     pub(crate) topics: Vec<(String, Result<u32, Code>)>,
+    /// The partitions of the first topic that have a leader.
+    pub(crate) led: Vec<u32>,
 }
 
 /// Requests the metadata of one topic, or of all.
@@ -91,8 +93,13 @@ pub(super) fn metadata<C: ClientContext>(
             let status = result(RawCode::read(&raw const topic.err));
             (text(topic.topic), status.map(|()| topic.partition_cnt.unsigned_abs()))
         });
+        let first = array((*found).topics, (*found).topic_cnt).first();
+        let partitions =
+            first.map_or(&[][..], |topic| array(topic.partitions, topic.partition_cnt));
+        let led = partitions.iter().filter(|partition| partition.leader >= 0);
+        let led = led.map(|partition| partition.id.unsigned_abs()).collect();
         let origin = (*found).orig_broker_id;
-        let copy = Metadata { brokers: brokers.collect(), origin, topics: topics.collect() };
+        let copy = Metadata { brokers: brokers.collect(), origin, topics: topics.collect(), led };
         bindings::rd_kafka_metadata_destroy(found);
         Ok(copy)
     }

@@ -104,13 +104,19 @@ impl Reader {
         let end_offsets = Arc::clone(&self.end_offsets);
         self.query(move |client| {
             let partitions: Vec<_> = (0..refresh()?.partitions.get()).map(Partition::new).collect();
-            let ends = client.ends(&partitions, at)?;
-            if at == Position::End {
-                partitions.into_iter().zip(&ends).for_each(|(p, end)| end_offsets.advance(p, *end));
-            }
-            Ok(ends)
+            client.note_ends(&partitions, at, &end_offsets)
         })
         .await
+    }
+
+    /// The offset at `at` in each of these partitions, which must exist.
+    pub(crate) async fn ends_of(
+        &self,
+        partitions: &[Partition],
+        at: Position,
+    ) -> Result<Vec<Offset>, Error> {
+        let (partitions, end_offsets) = (partitions.to_vec(), Arc::clone(&self.end_offsets));
+        self.query(move |client| client.note_ends(&partitions, at, &end_offsets)).await
     }
 
     /// The offset at `at` in one partition, if it exists. The caller may know the partition from a
@@ -131,11 +137,7 @@ impl Reader {
                     return Ok(None);
                 }
             }
-            let end = client.ends(&[partition], at)?.pop();
-            if let (Position::End, Some(end)) = (at, end) {
-                end_offsets.advance(partition, end);
-            }
-            Ok(end)
+            Ok(client.note_ends(&[partition], at, &end_offsets)?.pop())
         })
         .await
     }
@@ -221,6 +223,20 @@ struct SharedClient<'a> {
 }
 
 impl SharedClient<'_> {
+    /// Like [`ends`](Self::ends), and tells `known` of the end offsets.
+    fn note_ends(
+        &self,
+        partitions: &[Partition],
+        at: Position,
+        known: &EndOffsets,
+    ) -> Result<Vec<Offset>, Error> {
+        let ends = self.ends(partitions, at)?;
+        if at == Position::End {
+            partitions.iter().zip(&ends).for_each(|(it, end)| known.advance(*it, *end));
+        }
+        Ok(ends)
+    }
+
     /// The first attempt has half of the time, because its client may have lost all brokers. The second has a new
     /// client and the whole time, because the broker may only be slow.
     fn ends(&self, partitions: &[Partition], at: Position) -> Result<Vec<Offset>, Error> {

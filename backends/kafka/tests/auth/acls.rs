@@ -9,7 +9,7 @@ use procession_core::{
     Batch, Budget, Error, ErrorKind, Failure, Log, Offset, Partition, Policy, Position, Record,
     Turn,
 };
-use procession_kafka::KafkaOptions;
+use procession_kafka::{KafkaOptions, Murmur2};
 
 use crate::support::{Admin, broker, collect_logs, take_logs, topic_name};
 use crate::{consume, minimal_topic, promptly, read, scram};
@@ -138,6 +138,20 @@ fn an_isolated_group_catches_up_with_the_rights_for_consuming() {
     });
     let summary = promptly(run).unwrap();
     assert_eq!((summary.records_done, summary.isolations), (20_001, 1));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_producer_that_may_not_read_names_its_router_even_for_an_empty_topic() {
+    let topic = topic_name("blind");
+    block_on(Admin::new(&broker()).create(&topic, 4, &[]));
+    let send = |options: KafkaOptions| {
+        promptly(options.connect_blocking().unwrap().producer().send(Record::new("a", "1")))
+    };
+    let error = send(options(&topic)).unwrap_err().into_parts().1;
+    assert_eq!(error.kind(), ErrorKind::Denied);
+    assert!(["grant Read", "router`"].iter().all(|it| error.to_string().contains(it)), "{error}");
+    assert_eq!(send(options(&topic).router(Murmur2)).unwrap().offset, Offset::ZERO);
 }
 
 #[test]

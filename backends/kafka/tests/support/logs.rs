@@ -23,11 +23,9 @@ struct Logger;
 
 impl Subscriber for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Debug lines show that a check of the partitioner, or of the group's commits, has ended.
+        // Debug lines show that a check of the group's commits, has ended.
         *metadata.level() <= Level::INFO
-            || metadata
-                .module_path()
-                .is_some_and(|it| it.ends_with("::partitioner") || it.ends_with("::foreign"))
+            || metadata.module_path().is_some_and(|it| it.ends_with("::foreign"))
     }
 
     fn event(&self, event: &Event<'_>) {

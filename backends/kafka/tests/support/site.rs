@@ -108,7 +108,7 @@ impl Events {
 /// A topic and a subscription that no other test has.
 #[derive(Clone)]
 pub(crate) struct Site {
-    brokers: String,
+    pub(crate) brokers: String,
     pub(crate) topic: String,
     pub(crate) subscription: String,
     protocol: Protocol,

@@ -1,4 +1,4 @@
-//! Resolves where a subscription starts in logs that are new to it.
+//! Resolves where a subscription starts in logs that are new to it, and how its outputs are routed.
 
 use futures::future::try_join_all;
 
@@ -35,4 +35,12 @@ pub(super) async fn resolve(engine: &Engine) -> Result<Vec<Vec<Offset>>, Error> 
         retry(engine, wanted, waits, || log.ends(position)).await
     }))
     .await
+}
+
+/// A turn routes its outputs when it emits them, so none may run before this returns.
+pub(super) async fn settle_routers(engine: &Engine) -> Result<(), Error> {
+    let (wanted, waits) = (|| !engine.is_stopping(), |error| Warning::StartWaits { error });
+    let outputs = engine.options().outputs.iter();
+    try_join_all(outputs.map(|log| retry(engine, wanted, waits, || log.settle_router()))).await?;
+    Ok(())
 }

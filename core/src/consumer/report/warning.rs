@@ -482,8 +482,8 @@ pub enum Warning {
         /// The likely cause.
         why: String,
     },
-    /// The start offsets of a new subscription cannot be resolved because the store or a log is
-    /// unavailable. The member retries, and joins when it succeeds. Reported once per request.
+    /// The start offsets of a new subscription, or the partitioner of an output, cannot be resolved because the store
+    /// or a log is unavailable. The member retries, and joins when it succeeds. Reported once per request.
     ///
     /// Remedy: Restore the store or log that the error names.
     StartWaits {

@@ -205,7 +205,7 @@ impl fmt::Display for Warning {
                 write!(f, "cannot claim partition {partition}, retrying: {error}")
             }
             Self::StartWaits { error } => {
-                write!(f, "cannot resolve start offsets, retrying: {error}")
+                write!(f, "cannot start yet, retrying: {error}")
             }
             Self::ControlsUnread { error } => {
                 write!(f, "cannot read the stored pauses and limits: {error}")

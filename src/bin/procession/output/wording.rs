@@ -17,6 +17,9 @@ const fn remedy(remedy: Remedy) -> &'static str {
         Remedy::OrderPerKey => "`order = \"key\"`",
         Remedy::Tenants => "`tenant_separator`",
         Remedy::OAuthToken => "--oauth-command",
+        Remedy::Router => {
+            "-X partitioner=murmur2_random (Java), consistent_random (librdkafka) or fnv1a_random (Sarama)"
+        }
         Remedy::Assignor => "`-X partition.assignment.strategy=NAME`",
         Remedy::ParkRetention => "--park-retention",
         Remedy::OneSubscription => "--subscription",

@@ -234,6 +234,8 @@ fn connect(life: &Life, topic: &str, set: impl Fn(KafkaOptions) -> KafkaOptions)
 /// As quick as a broker for tests allows.
 pub(super) fn options(brokers: &str, topic: &str) -> KafkaOptions {
     KafkaLog::connect(brokers, topic)
+        // The operator's transactions have another one.
+        .set("partitioner", "murmur2_random")
         .set("session.timeout.ms", SESSION.as_millis().to_string())
         .set("heartbeat.interval.ms", HEARTBEAT.as_millis().to_string())
         .set("max.poll.interval.ms", "6000")

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use procession_core::{ErrorKind, Growth, Log};
+use procession_core::{Error, ErrorKind, Growth, Log};
 use procession_memory::MemoryLog;
 use procession_testkit::hooked::{Call, Hooked};
 use tokio::runtime::Handle;
@@ -43,6 +43,20 @@ crate::on_each_database! {
                 outbox.relay(db.pool.clone(), grown(&log, is_current)).drain().await.unwrap();
             }
             assert_eq!(check_order(&log).await, (40, 0));
+        }
+
+        async fn a_relay_stops_at_its_start_if_the_log_cannot_choose_a_router() {
+            let (db, log) = (test_db().await, MemoryLog::new(4));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, numbered(20, 1)).await;
+            for kind in [ErrorKind::Mismatch, ErrorKind::Denied] {
+                let refuse = async move || Err(Error::new(kind, "find the partitioner"));
+                let undecided = Hooked::new(log.clone()).before(Call::SettleRouter, refuse);
+                let stopped = outbox.relay(db.pool.clone(), undecided).drain().await;
+                assert_eq!(stopped.unwrap_err().kind(), kind);
+            }
+            let summary = outbox.relay(db.pool.clone(), log.clone()).drain().await.unwrap();
+            assert_eq!((summary.published, check_order(&log).await), (20, (20, 0)));
         }
 
         async fn one_of_two_relays_publishes_and_hands_over_when_it_stops() {

@@ -1,7 +1,5 @@
 //! `send`: appends the rows of a CSV or JSON Lines file.
 
-#[cfg(feature = "kafka")]
-mod partitioner;
 mod rows;
 mod window;
 
@@ -76,8 +74,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let mut rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
     rows.print_notes();
     let rows: Records = Box::new(rows);
-    #[cfg(feature = "kafka")]
-    let rows = check_partitioner(&log, &args, rows, input.largest.is_some()).await?;
+    log.settle_router().await.map_err(|error| nothing_sent(error.to_string()))?;
     let outcome = window::send(rows, &log.producer()).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
@@ -88,25 +85,6 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     // A script needs the count in order to resume.
     out.report(&report, "")?;
     Err(format!("{error}\nSent {total} to {location}.").into())
-}
-
-#[cfg(feature = "kafka")]
-async fn check_partitioner(
-    log: &procession::AnyLog,
-    args: &Args,
-    mut rows: Records,
-    is_file: bool,
-) -> Result<Records, CliError> {
-    let procession::AnyLog::Kafka(topic) = log else { return Ok(rows) };
-    let Some(mismatch) = partitioner::Mismatch::find(topic).await else { return Ok(rows) };
-    let warning = mismatch.message.clone();
-    if mismatch.can_refuse() && is_file {
-        Input::open(args)?.rows.try_for_each(|row| mismatch.check(&row?)).map_err(nothing_sent)?;
-    } else if mismatch.can_refuse() {
-        rows = mismatch.guard(rows).map_err(nothing_sent)?;
-    }
-    crate::output::note(&warning);
-    Ok(rows)
 }
 
 /// The input, read up to its header.
