@@ -1,5 +1,7 @@
 //! `consume`.
 
+use std::io::Read;
+
 use procession::Record;
 use rustix::process::Signal;
 
@@ -119,8 +121,54 @@ fn records_that_the_reader_of_a_pipe_has_not_read_stay_unfinished() {
     let (mut reader, writer) = std::io::pipe().unwrap();
     let mut consumer = folder.command(TO_END).stdout(writer).spawn().unwrap();
     // One line, and one byte of the next.
-    std::io::Read::read_exact(&mut reader, &mut [0; 9]).unwrap();
+    reader.read_exact(&mut [0; 9]).unwrap();
     drop(reader);
     assert!(consumer.wait().unwrap().success());
     assert_eq!(folder.run(&format!("{TO_END} --json")).column("payload"), ["2", "3", "4"]);
+}
+
+#[test]
+fn a_backlog_is_printed_with_few_writes_and_in_the_order_of_each_key() {
+    const RECORDS: usize = 20_000;
+    for keys in [1, RECORDS] {
+        let folder = Folder::new();
+        folder.append(
+            "log",
+            (0..RECORDS).map(|n| Record::new((n % keys).to_string(), n.to_string())),
+        );
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let mut consumer = folder.command(TO_END).stdout(writer).spawn().unwrap();
+        // The command waits until a write is read, so there are at least as many reads.
+        let (mut text, mut buffer, mut reads) = (Vec::new(), vec![0; 1 << 16], 0);
+        while let length @ 1.. = reader.read(&mut buffer).unwrap() {
+            text.extend(&buffer[..length]);
+            reads += 1;
+        }
+        assert!(consumer.wait().unwrap().success());
+        let mut numbers: Vec<_> = str::from_utf8(&text).unwrap().lines().map(payload).collect();
+        numbers.sort_by_key(|number| number % keys);
+        assert!(numbers.into_iter().eq(0..RECORDS), "{keys} keys");
+        assert!(reads < RECORDS / 2, "{keys} keys: {reads} reads");
+        assert_eq!(folder.ok(TO_END), "");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_reader_that_buffers_and_exits_early_loses_no_record() {
+    let folder = Folder::new();
+    folder.append("log", (0..5_000).map(|n| Record::new("a", n.to_string())));
+    let mut next = 0;
+    for _ in 0..3 {
+        let mut running = folder.start(TO_END);
+        let numbers: Vec<_> = (0..1_000).map(|_| payload(&running.line())).collect();
+        running.close_output();
+        running.wait().ok();
+        assert!(numbers[0] <= next && next <= numbers[0] + 10, "{} after {next}", numbers[0]);
+        next = numbers[999] + 1;
+    }
+}
+
+fn payload(line: &str) -> usize {
+    line.rsplit('\t').next().unwrap().parse().unwrap()
 }

@@ -19,8 +19,8 @@ use crate::output::LogFormat;
 /// With --exec or --http, a failing record is retried for 10 minutes. Its key is then parked in the log
 /// NAME-parked, which is created beside the source, unless --park or the file names another policy.
 ///
-/// On Linux, a record that is printed to a pipe is done once it has been read. To survive a crash of
-/// the reader, use --exec.
+/// On Linux, a record that is printed to a pipe is done once it has been read. If the reader exits,
+/// the next run may repeat up to 1% of the records. To survive a crash of the reader, use --exec.
 ///
 /// Records without a key run in order per partition, with PROCESSION_KEY unset. A key that contains
 /// NUL is passed in `hex:` form.
@@ -71,7 +71,7 @@ pub(crate) struct Args {
     /// Read retries, failure policies, the ordering key, tenants and limits from this TOML file; options override it
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// How many keys are handled at once, besides as many calls that have run for over 25 s [default: 64 with --http, 8 batches with --http-batch, 16 with --exec, otherwise 1]
+    /// How many keys a command or an endpoint handles at once, besides as many calls that have run for over 25 s [default: 64 with --http, 8 batches with --http-batch, 16 with --exec]
     #[arg(long, value_name = "N")]
     pub(super) concurrency: Option<NonZeroU16>,
     /// End a command or request that has run for this long, such as 30s, 500ms or 5m; it counts as failed

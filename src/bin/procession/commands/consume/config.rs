@@ -51,6 +51,9 @@ pub(super) struct Config {
     /// Whether the file sets `start`.
     #[serde(skip)]
     pub(super) has_start: bool,
+    /// Whether the file limits how often turns start.
+    #[serde(skip)]
+    pub(super) limits_turns: bool,
     pub(super) concurrency: Option<NonZeroU16>,
     pub(super) workers: Option<NonZeroU16>,
     /// `Duration::MAX` is "unlimited".
@@ -169,10 +172,19 @@ impl Config {
             return Err(toml::de::Error::custom(format!("`{key}` needs `tenant_separator`")));
         }
         let has_start = library.contains_key("start");
+        let limits =
+            ["turns_per_second", "group_interval", "tenant_turns_per_second", "tenant_limits_of"];
+        let limits_turns = limits.into_iter().any(|key| library.contains_key(key));
         let fails_absent_keys =
             library.get("absent_key").is_some_and(|it| it.get_ref().as_str() == Some("fail"));
         let settings = ConsumerSettings::deserialize(from(library))?;
-        Ok(Self { settings, has_start, fails_absent_keys, ..Self::deserialize(from(own))? })
+        Ok(Self {
+            settings,
+            has_start,
+            limits_turns,
+            fails_absent_keys,
+            ..Self::deserialize(from(own))?
+        })
     }
 }
 

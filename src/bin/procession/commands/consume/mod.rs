@@ -17,10 +17,11 @@ mod times;
 mod verdict;
 
 use std::error::Error as _;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use procession::{ConsumerBuilder, ErrorKind, Summary, Turn, Warning};
+use procession::{ConsumerBuilder, ErrorKind, Summary, Warning};
 use procession_core::Remedy;
 
 pub(crate) use self::args::Args;
@@ -29,13 +30,12 @@ use self::exec::Commands;
 use self::http::{EventSettings, HttpSettings, Push};
 use self::log_name::LogName;
 use self::logs::Logs;
-use self::pipe::Printer;
 pub(crate) use self::times::{duration, retention};
-use self::verdict::{Halt, Judge, Verdict};
+use self::verdict::{Halt, Judge};
 use crate::error::CliError;
 use crate::location::Location;
 use crate::output::names::{self, shell_word};
-use crate::output::{LogFormat, Output, Pipe, logging, note};
+use crate::output::{LogFormat, Output, logging, note};
 use crate::stop;
 
 /// The default numbers of commands and of requests that run at once.
@@ -92,15 +92,13 @@ async fn consume(
     out: Output,
 ) -> Result<(), CliError> {
     let halt: Arc<OnceLock<Halt>> = Arc::default();
-    let default = match (&push, &args.exec) {
-        (Some(_), _) => REQUESTS,
-        (None, Some(_)) => COMMANDS,
-        (None, None) => 1,
-    };
+    let default = if push.is_some() { REQUESTS } else { COMMANDS };
     let concurrency = config.concurrency.map_or(default, u16::from).into();
     let mut builder = logs.subscribe().await?;
     if push.is_some() || args.exec.is_some() {
         builder = settings::with_timeout(builder, config);
+    } else {
+        builder = pipe::configure(builder, config);
     }
     if args.exec.is_some() {
         builder = builder.concurrency(concurrency);
@@ -158,12 +156,7 @@ async fn consume(
             };
             consumer.run(handler).await
         }
-        (None, None) => {
-            let printer = Printer::new(out, sources::are_several(args));
-            consumer
-                .run_blocking(concurrency, move |turn| judge.result(print(&turn, &printer)))
-                .await
-        }
+        (None, None) => pipe::run(consumer, judge, out, sources::are_several(args)).await,
     };
     let interrupted = commands.inspect(|all| all.stop()).map_or(0, |all| all.interrupted())
         + endpoint.map_or(0, |it| it.interrupted());
@@ -193,21 +186,22 @@ fn print_warnings(
         logging::log_warnings(if_stuck);
         return builder;
     }
+    let (is_printing, stuck_at) = (args.exec.is_none(), Mutex::new(None::<Instant>));
     builder.on_warning(move |warning| {
+        if is_printing && matches!(warning, Warning::TurnSlow { .. }) {
+            // All turns of a page are reported together.
+            let before =
+                stuck_at.lock().unwrap_or_else(PoisonError::into_inner).replace(Instant::now());
+            if before.is_some_and(|at| at.elapsed() < Duration::from_secs(10)) {
+                return;
+            }
+        }
         // The handler is the CLI's own, so its user has no remedy for that warning.
         if halt.get().is_none() && !matches!(warning, Warning::HandlerBlocks { .. }) {
             let advice = if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
             note(&format!("{warning}{advice}"));
         }
     })
-}
-
-fn print(turn: &Turn, printer: &Printer) -> Verdict {
-    match printer.print(turn) {
-        Ok(Pipe::Open) => Verdict::Done,
-        Ok(Pipe::Closed) => Verdict::Halt(Halt::PipeClosed),
-        Err(error) => Verdict::Halt(Halt::Error(error.to_string())),
-    }
 }
 
 /// Reports records that were not handled.
