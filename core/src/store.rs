@@ -116,8 +116,8 @@ impl Committed {
 /// - `survives_a_reopen`: where the factory can reopen
 /// - `no_epoch_is_above_the_last_one`
 ///
-/// Implement [`read`](Self::read) too. A wrapper must forward it, [`list_of`](Self::list_of) and
-/// [`is_durable`](Self::is_durable).
+/// Implement [`read`](Self::read) too. A wrapper must forward it, [`read_many`](Self::read_many),
+/// [`list_of`](Self::list_of) and [`is_durable`](Self::is_durable).
 #[async_trait]
 pub trait OffsetStore: Send + Sync {
     /// Takes ownership of a partition. Durably raises the epoch above the stored one and to at
@@ -166,6 +166,21 @@ pub trait OffsetStore: Send + Sync {
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
         Err(Error::new(ErrorKind::Unsupported, format!("read the progress of {key}"))
             .with_hint("this store does not implement `OffsetStore::read`"))
+    }
+
+    /// Like [`read`](Self::read) for each key, in their order. Override it if the store can answer in one request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        let mut all = Vec::with_capacity(keys.len());
+        for key in keys {
+            all.push(self.read(key).await?);
+        }
+        Ok(all)
     }
 
     /// Lists every key that has progress, in any order.
@@ -224,6 +239,9 @@ macro_rules! forward_store {
                 (**self).commit(batch).await
             }
             async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> { (**self).read(key).await }
+            async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+                (**self).read_many(keys).await
+            }
             async fn list(&self) -> Result<Vec<Key>, Error> { (**self).list().await }
             async fn list_of(
                 &self, subscription: &str, logs: &[Arc<LogInfo>],

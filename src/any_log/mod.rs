@@ -153,10 +153,8 @@ impl AnyLog {
 
 async fn lag_of_file(log: &FileLog, subscription: &str) -> Result<Vec<u64>, Error> {
     // Read progress first: concurrent commits then overstate the lag, and never understate it.
-    let (offsets, mut committed) = (log.offsets(subscription), Vec::new());
-    for partition in 0..log.readable_partitions().get() {
-        committed.push(offsets.progress(Partition::new(partition)).await?.unwrap_or_default());
-    }
+    let committed = log.offsets(subscription).all_progress().await?;
+    let mut committed: Vec<_> = committed.into_iter().map(Option::unwrap_or_default).collect();
     let earliest = log.ends(Position::Earliest).await?;
     let ends = log.ends(Position::End).await?;
     committed.resize(ends.len(), Progress::default());

@@ -181,3 +181,25 @@ fn a_park_topic_with_the_default_retention_is_used_only_once_that_is_accepted() 
     consume(" --park-retention 7d");
     assert_eq!(folder.run(&format!("parked list --log {park} --json")).column("key"), ["a"]);
 }
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_requests_of_an_inspection_do_not_grow_with_the_partitions() {
+    let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
+    let name = format!("cli-wide-{:016x}", fastrand::u64(..));
+    let options = KafkaLog::connect(&brokers, &name).create(NonZeroU32::new(60).unwrap(), 1);
+    options.connect_blocking().unwrap();
+    let of = format!("kafka://{brokers}/{name} --subscription {name}");
+    folder.ok(&format!("consume {of} --until-end"));
+    for command in ["status", "explain a", "seek --to earliest", "seek --to latest --replay"] {
+        let (verb, options) = command.split_at(command.find(' ').unwrap_or(command.len()));
+        // `run` reads standard error last, and this fills its pipe.
+        let output = folder.command(&format!("{verb} {of}{options} -X debug=protocol")).output();
+        let output = output.unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{command}: {log}");
+        let count = |request| log.matches(&format!("Sent {request}Request")).count();
+        let requests = count("OffsetFetch") + count("ListOffsets");
+        assert!((1..30).contains(&requests), "{command}: {requests} requests");
+    }
+}

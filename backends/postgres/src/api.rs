@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::channel::oneshot;
-use futures::future::try_join_all;
 use procession_core::{
     ClaimHistory, ConsumerBuilder, ControlStore, Error, ErrorKind, Key, Leaseholder, Log, LogId,
-    MemberStatus, OffsetStore, Partition, PartitionId, Position, Producer, Record,
-    SubscriptionOffsets, TransactionalStore,
+    MemberStatus, OffsetStore, PartitionId, Position, Producer, Record, SubscriptionOffsets,
+    TransactionalStore,
 };
 use sqlx::PgConnection;
 
@@ -253,14 +252,9 @@ impl PostgresLog {
     /// # Errors
     /// If the database cannot be queried.
     pub async fn lag(&self, subscription: &str) -> Result<Vec<u64>, Error> {
-        let (store, log) = (&self.store(), self.info().uuid);
-        let read = |number| async move {
-            let partition = Partition::new(number);
-            store.read(&Key { subscription: subscription.into(), log, partition }).await
-        };
         // Progress first: concurrent commits then overstate the lag, and never understate it.
         self.handle.shared.refresh().await?;
-        let mut committed = try_join_all((0..self.readable_partitions().get()).map(read)).await?;
+        let mut committed = self.offsets(subscription).all_progress().await?;
         let earliest = self.ends(Position::Earliest).await?;
         let ends = self.ends(Position::End).await?;
         committed.resize(ends.len(), None);

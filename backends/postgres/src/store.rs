@@ -92,6 +92,20 @@ impl OffsetStore for PostgresStore {
         column::<Option<&[u8]>>(one(&rows)?, 0)?.map(Progress::from_bytes).transpose()
     }
 
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        let sql = "SELECT procession_log_progress_of(log::UUID, subscription, partition)
+            FROM unnest($1::TEXT[], $2::BYTEA[], $3::INTEGER[]) WITH ORDINALITY AS keys(log, subscription, partition, number)
+            ORDER BY number";
+        let statement = Statement::new(sql)
+            .bind(Vec::from_iter(keys.iter().map(|key| key.log.to_string())))
+            .bind(Vec::from_iter(keys.iter().map(|key| key.subscription.as_bytes().to_vec())))
+            .bind(Vec::from_iter(keys.iter().map(|key| key.partition.get() as i32)));
+        let rows = self.db.retry("read progress".to_owned(), statement).await?;
+        let progress =
+            |row: &PgRow| column::<Option<&[u8]>>(row, 0)?.map(Progress::from_bytes).transpose();
+        rows.iter().map(progress).collect()
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let sql = "SELECT log::TEXT, subscription, partition FROM procession_log_list()";
         let rows = self.db.retry("list subscriptions".to_owned(), Statement::new(sql)).await?;

@@ -29,6 +29,14 @@ impl Access {
         self.store.read(&self.key(partition)).await
     }
 
+    pub(super) async fn read_many(
+        &self,
+        partitions: &[Partition],
+    ) -> Result<Vec<Option<Progress>>, Error> {
+        let keys: Vec<_> = partitions.iter().map(|partition| self.key(*partition)).collect();
+        self.store.read_many(&keys).await
+    }
+
     /// Whether the subscription has no progress in any partition of the log.
     pub(super) async fn is_new(&self) -> Result<bool, Error> {
         let info = self.log.info();

@@ -5,8 +5,6 @@
 //!
 //! A durable store leaves a second note, because only its progress would be lost by a return to the own store.
 
-use futures::future::try_join_all;
-
 use crate::Error;
 use crate::store::{Commit, Committed, Key, OffsetStore};
 use crate::types::{Epoch, LogUuid, Offset, Progress};
@@ -43,19 +41,18 @@ async fn write(own: &dyn OffsetStore, key: &Key, progress: &Progress) -> Result<
 
 /// Whether the last consumer of these partitions used another store than `own`.
 pub(super) async fn is_elsewhere(own: &dyn OffsetStore, keys: &[Key]) -> Result<bool, Error> {
-    let notes = try_join_all(keys.iter().map(|key| is_valid(own, note_of(key), key))).await?;
-    Ok(notes.contains(&Some(true)) && !notes.contains(&Some(false)))
+    let notes = own.read_many(&Vec::from_iter(keys.iter().map(note_of))).await?;
+    if notes.iter().all(Option::is_none) {
+        return Ok(false);
+    }
+    let mut pairs = notes.into_iter().zip(own.read_many(keys).await?);
+    Ok(pairs.all(|(note, progress)| note.is_none_or(|note| note == content(progress))))
 }
 
 /// Whether a durable store has had the progress of this partition since it last changed in `own`.
 pub(crate) async fn has_moved(own: &dyn OffsetStore, key: &Key) -> Result<bool, Error> {
-    Ok(is_valid(own, durable_note_of(key), key).await? == Some(true))
-}
-
-/// `None` if there is no such note.
-async fn is_valid(own: &dyn OffsetStore, note: Key, key: &Key) -> Result<Option<bool>, Error> {
-    let Some(noted) = own.read(&note).await? else { return Ok(None) };
-    Ok(Some(noted == content(own.read(key).await?)))
+    let Some(noted) = own.read(&durable_note_of(key)).await? else { return Ok(false) };
+    Ok(noted == content(own.read(key).await?))
 }
 
 fn durable_note_of(key: &Key) -> Key {

@@ -108,6 +108,19 @@ impl SubscriptionOffsets {
         self.0.read(partition).await
     }
 
+    /// The committed progress of every partition, indexed by partition number. On Kafka and PostgreSQL it takes as many
+    /// requests as [`progress`](Self::progress) does for one.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Those of [`OffsetStore::read`].
+    pub async fn all_progress(&self) -> Result<Vec<Option<Progress>>, Error> {
+        let count = self.0.log.readable_partitions().get();
+        self.0.read_many(&Vec::from_iter((0..count).map(Partition::new))).await
+    }
+
     /// Returns a request to move the subscription to another position, in every partition.
     pub fn seek(&self, to: SeekTo) -> SeekRequest {
         SeekRequest::new(self.0.clone(), to)

@@ -134,9 +134,7 @@ impl SeekRequest {
     fn dry_run_boxed(&self) -> BoxFuture<'_, Result<Vec<PartitionSeek>, Error>> {
         Box::pin(async move {
             let mut seeks = self.resolve().await?;
-            for seek in &mut seeks {
-                seek.from = self.access.read(seek.partition).await?.map(|progress| progress.next);
-            }
+            self.read_origins(&mut seeks).await?;
             Ok(seeks)
         })
     }
@@ -192,9 +190,18 @@ impl SeekRequest {
         Ok(seeks)
     }
 
+    /// Sets each `from`.
+    async fn read_origins(&self, seeks: &mut [PartitionSeek]) -> Result<(), Error> {
+        let partitions: Vec<_> = seeks.iter().map(|seek| seek.partition).collect();
+        for (seek, progress) in seeks.iter_mut().zip(self.access.read_many(&partitions).await?) {
+            seek.from = progress.map(|progress| progress.next);
+        }
+        Ok(())
+    }
+
     async fn keep_unfinished(&self, seeks: &mut [PartitionSeek]) -> Result<(), Error> {
-        for seek in &mut *seeks {
-            seek.from = self.access.read(seek.partition).await?.map(|progress| progress.next);
+        self.read_origins(seeks).await?;
+        for seek in &*seeks {
             if seek.from.is_none() && self.unfinished == UnfinishedRecords::Keep {
                 return Err(self.access.error_in(ErrorKind::NotFound, ACTION, seek.partition).with_hint(
                     "it has no committed offset, so nothing can be replayed; check the subscription's name, or seek \

@@ -104,6 +104,10 @@ impl OffsetStore for FileStore {
         self.request(|reply| ProgressRequest::Read(key.clone(), reply)).await
     }
 
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        futures::future::try_join_all(keys.iter().map(|key| self.read(key))).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.request(ProgressRequest::List).await
     }

@@ -96,15 +96,19 @@ impl ExpiringStore for GroupCommits {
 pub(super) struct OfflineCopies(Mutex<BTreeMap<Arc<str>, CommitCopies>>);
 
 impl OfflineCopies {
-    /// The copy of a key that has no commit.
-    pub(super) async fn find(&self, log: &KafkaLog, key: &Key) -> Result<Option<RawCommit>, Error> {
+    /// The copy of each key, for those that have no commit. They belong to one subscription.
+    pub(super) async fn find(
+        &self,
+        log: &KafkaLog,
+        keys: &[Key],
+    ) -> Result<Vec<Option<RawCommit>>, Error> {
+        let none = || Ok(vec![None; keys.len()]);
+        let Some(Key { subscription, .. }) = keys.first() else { return none() };
         let mut opened = self.0.lock().await;
-        let Some(copies) = open(&mut opened, log, &key.subscription).await? else {
-            return Ok(None);
-        };
+        let Some(copies) = open(&mut opened, log, subscription).await? else { return none() };
         match copies.load().await {
-            Err(error) if error.kind() == ErrorKind::Denied => Ok(None),
-            loaded => Ok(loaded?.get(key)),
+            Err(error) if error.kind() == ErrorKind::Denied => none(),
+            loaded => loaded.map(|loaded| keys.iter().map(|key| loaded.get(key)).collect()),
         }
     }
 

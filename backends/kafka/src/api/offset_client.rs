@@ -1,5 +1,6 @@
 //! Reads and writes a consumer group's commits without joining it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -188,6 +189,18 @@ impl OffsetClient {
         list.add_partition(&topic.name, partition.get().cast_signed());
         let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
         Ok(self.in_topic(topic, vec![(partition, found)])?.remove(0).1)
+    }
+
+    /// Leaves out the partitions that have no commit.
+    pub(super) fn read_some(
+        &self,
+        partitions: &BTreeSet<Partition>,
+    ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
+        let mut list = TopicPartitionList::new();
+        for partition in partitions {
+            list.add_partition(self.log.topic(), partition.get().cast_signed());
+        }
+        self.in_topic(&self.log.info(), self.committed(list)?)
     }
 
     pub(super) fn read_all(&self) -> Result<Vec<(Partition, DecodedCommit)>, Error> {

@@ -1,6 +1,8 @@
 //! [`KafkaStore`]: committed progress, accessed without joining the consumer group.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::slice;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -158,12 +160,33 @@ impl KafkaStore {
 
     /// Stores the copy of an expired commit again. Returns whether there was one.
     async fn restore(&self, key: &Key) -> Result<bool, Error> {
-        let Some(copy) = self.copies.find(&self.log, key).await? else { return Ok(false) };
+        let copy = self.copies.find(&self.log, slice::from_ref(key)).await?.pop().flatten();
+        let Some(copy) = copy else { return Ok(false) };
         if !is_absent(&self.metadata(key).await?) {
             return Ok(false);
         }
         let commits = [(key.clone(), copy)];
         GroupCommits(self.log.clone()).import(&[self.log.info()], &commits).await.map(|()| true)
+    }
+
+    /// `keys` is not empty.
+    async fn read_of_one_subscription(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        let partitions: BTreeSet<_> =
+            keys.iter().map(|key| self.partition(key)).collect::<Result<_, _>>()?;
+        let read = move |client: &OffsetClient| client.read_some(&partitions);
+        let found = self.request(&keys[0].subscription, "read progress", read).await?;
+        let mut found: BTreeMap<_, _> =
+            found.into_iter().map(|(partition, commit)| (partition, commit.metadata)).collect();
+        found.retain(|_, metadata| !is_absent(metadata));
+        let copies = match keys.iter().all(|key| found.contains_key(&key.partition)) {
+            true => vec![None; keys.len()],
+            false => self.copies.find(&self.log, keys).await?,
+        };
+        let progress = |(key, copy): (&Key, Option<_>)| match found.get(&key.partition) {
+            Some(metadata) => metadata.progress.clone(),
+            None => copy.as_ref().and_then(progress_in),
+        };
+        Ok(keys.iter().zip(copies).map(progress).collect())
     }
 
     async fn metadata(&self, key: &Key) -> Result<CommitMetadata, Error> {
@@ -237,11 +260,15 @@ impl OffsetStore for KafkaStore {
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        let metadata = self.metadata(key).await?;
-        if !is_absent(&metadata) {
-            return Ok(metadata.progress);
+        Ok(self.read_many(slice::from_ref(key)).await?.pop().flatten())
+    }
+
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        let mut all = Vec::with_capacity(keys.len());
+        for keys in keys.chunk_by(|one, other| one.subscription == other.subscription) {
+            all.extend(self.read_of_one_subscription(keys).await?);
         }
-        Ok(self.copies.find(&self.log, key).await?.as_ref().and_then(progress_in))
+        Ok(all)
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
@@ -290,7 +317,7 @@ impl OffsetStore for KafkaStore {
             client.write(partition, &forgotten, next)
         })
         .await?;
-        self.copies.rewrite(&self.log, std::slice::from_ref(key)).await
+        self.copies.rewrite(&self.log, slice::from_ref(key)).await
     }
 }
 

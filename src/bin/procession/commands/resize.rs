@@ -1,6 +1,6 @@
 //! `procession resize`: changes the partition count of a log.
 
-use procession::{Log, Partition};
+use procession::Log;
 use serde::Serialize;
 
 use super::subscriptions::Subscriptions;
@@ -82,9 +82,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
 async fn note_parked(args: &Args) -> Result<(), CliError> {
     let subscriptions = Subscriptions::open(&args.log).await?;
     for name in subscriptions.names(None).await? {
-        let (offsets, mut parked) = (subscriptions.offsets(&name), Vec::new());
-        for partition in 0..subscriptions.log().readable_partitions().get() {
-            let progress = offsets.progress(Partition::new(partition)).await?;
+        let mut parked = Vec::new();
+        for (partition, progress) in (0..).zip(subscriptions.offsets(&name).all_progress().await?) {
             if progress.is_some_and(|it| it.has_parked_groups()) {
                 parked.push(partition);
             }

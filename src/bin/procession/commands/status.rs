@@ -121,11 +121,7 @@ async fn show(
     // Progress before the ends: concurrent commits then overstate the lag, and never understate it.
     let mut all = Vec::new();
     for name in &names {
-        let (offsets, mut progress) = (subscriptions.offsets(name), Vec::new());
-        for partition in (0..log.readable_partitions().get()).map(Partition::new) {
-            progress.push(offsets.progress(partition).await?);
-        }
-        all.push((Some(&**name), progress));
+        all.push((Some(&**name), subscriptions.offsets(name).all_progress().await?));
     }
     if names.is_empty() {
         all.push((None, Vec::new()));

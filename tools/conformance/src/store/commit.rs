@@ -53,6 +53,9 @@ pub async fn a_read_returns_what_was_committed_and_claims_nothing(factory: &dyn 
     done(&commit_one(&*store, &key, epoch, &rich(7)).await);
     assert_eq!(expect(read(&key).await, "read"), Some(rich(7)), "with done ranges and marks");
     assert_eq!(expect(read(&other).await, "read"), None, "another partition has no progress");
+    let keys = [other.clone(), key.clone(), key.clone()];
+    let many = soon(store.read_many(&keys), "a read did not complete").await;
+    assert_eq!(expect(many, "read_many"), [None, Some(rich(7)), Some(rich(7))], "one for each key");
     forget(&*store, &key).await;
     assert_eq!(expect(read(&key).await, "read"), None, "a forgotten key has no progress");
 }

@@ -180,6 +180,15 @@ impl OffsetStore for SqliteStore {
         .await
     }
 
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        let keys = keys.to_vec();
+        self.write("read progress".to_owned(), move |tx| {
+            let read = |key| Ok(tables::find(tx, key)?.and_then(|entry| entry.progress));
+            keys.iter().map(read).collect()
+        })
+        .await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let operation = "list the keys of an offset store".to_owned();
         self.write(operation, |tx| tables::list(tx, None)).await

@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use procession_core::{
-    Epoch, Error, ErrorKind, Handle, Key, Log, OffsetStore, Partition, Record, Summary, Turn,
+    Epoch, Error, ErrorKind, Handle, Key, Log, OffsetStore, Partition, Record, SeekTo, Summary,
+    Turn,
 };
 use procession_postgres::PostgresLog;
 use sqlx::PgPool;
@@ -136,6 +137,23 @@ async fn the_url_can_set_the_lease() {
     let lease = "SELECT max(lease_ms) FROM procession_log_leases('{s}')";
     assert_eq!(number(&db.pool, lease).await, 60_000);
     member.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_statements_of_an_inspection_do_not_grow_with_the_partitions() {
+    let db = database().await;
+    let link = Link::to(&db.url).await;
+    let pool = PgPool::connect(&link.url).await.unwrap();
+    let log = PostgresLog::open(&pool, "wide").partitions(200).await.unwrap();
+    let offsets = log.offsets("s");
+    offsets.seek(SeekTo::Earliest).execute().await.unwrap();
+    let before = link.statements();
+    assert_eq!(offsets.all_progress().await.unwrap().iter().flatten().count(), 200);
+    assert_eq!(log.lag("s").await.unwrap(), [0; 200]);
+    assert_eq!(offsets.seek(SeekTo::Latest).replay().dry_run().await.unwrap().len(), 200);
+    let statements = link.statements() - before;
+    assert!(statements < 100, "{statements} statements");
 }
 
 #[tokio::test]

@@ -113,6 +113,10 @@ impl OffsetStore for CopyingStore {
         Ok(current(original, own.read(key).await?))
     }
 
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        futures::future::try_join_all(keys.iter().map(|key| self.read(key))).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let mut keys = self.first.list().await?;
         for (log, own) in &self.copies {

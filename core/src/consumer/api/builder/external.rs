@@ -190,6 +190,10 @@ impl OffsetStore for ExternalStore {
             .map(|progress| progress.with_marks(|marks| marks.fingerprint = None)))
     }
 
+    async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
+        futures::future::try_join_all(keys.iter().map(|key| self.read(key))).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.store.list().await
     }

@@ -27,8 +27,9 @@ pub(super) async fn search(
     let bounds =
         log.ends(Position::Earliest).await?.into_iter().zip(log.ends(Position::End).await?);
     let (mut unread, mut progress) = (VecDeque::new(), Vec::new());
+    let mut all = offsets.all_progress().await?.into_iter();
     for ((start, end), partition) in bounds.zip((0..).map(Partition::new)) {
-        let committed = offsets.progress(partition).await?.unwrap_or_default();
+        let committed = all.next().flatten().unwrap_or_default();
         unread.push_back((partition, start.max(committed.next)..end));
         progress.push((partition, committed));
     }
