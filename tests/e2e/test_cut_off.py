@@ -266,12 +266,9 @@ def test_a_rebalance_that_outlasts_the_limit_for_idle_connections_cancels_nothin
 
 
 def test_a_rolling_restart_of_three_brokers_cancels_nothing(run):
-    """One group of each protocol uses the cluster.
-
-    The senders have one request in flight. By default, a change of leader can stop them or store a record twice.
-    """
+    """One group of each protocol uses the cluster."""
     run.kafka = run.private_kafka("--brokers", "3")
-    groups = [new_group(run, kind, send_options=["-Xmax.in.flight=1"]) for kind in KAFKA]
+    groups = [new_group(run, kind) for kind in KAFKA]
     for group in groups:
         two_members(group, "rust", "traffic")
     for node in "123":
@@ -312,12 +309,12 @@ class Cuttable:
     keys: list[str]
 
 
-def new_group(run, kind, **options):
+def new_group(run, kind):
     """It has three partitions and the server's default lease or session. Only on Kafka is the timeout longer.
 
     It has no handover, so a rebalance waits for slow turns.
     """
-    group = Group(run, kind, partitions=3, **options)
+    group = Group(run, kind, partitions=3)
     group.hands_over = False
     group.use_default_session()
     if not group.is_kafka:

@@ -160,7 +160,6 @@ class Group:
         kind: str,
         cli: Path | None = None,
         partitions: int | None = None,
-        send_options: Sequence[str] = (),
     ) -> None:
         self.run, self.kind, self.is_kafka = run, kind, kind != "postgres"
         self.properties = list(PROPERTIES.get(kind, []))
@@ -185,7 +184,7 @@ class Group:
             self.log = f"{self._database}?log=orders"
             run.start([program, "create", self.log, f"--partitions={self.partitions}"]).ended()
         self.config = run.start([program, "init", self.log, "--subscription", self.name]).ended().output.read_text()
-        command = [program, "send", self.log, "--key=key", *send_options]
+        command = [program, "send", self.log, "--key=key"]
         self._sender = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, bufsize=0)
         run.stack.enter_context(self._sender)
         run.stack.callback(self._sender.kill)

@@ -232,11 +232,11 @@ pub(super) fn assemble(
         record_bytes_max: limits.record_bytes_max(),
     };
     let state = Arc::new_cyclic(|state: &Weak<TopicState>| {
-        let (state, config) = (Weak::clone(state), limits.config(&options.settings));
+        let state = Weak::clone(state);
         let refresh = Box::new(move || TopicState::refresh_in_background(&state));
         TopicState {
             producer: Arc::new(SharedProducer::new(
-                config,
+                &options.settings,
                 limits,
                 options.topic.clone(),
                 partitions,

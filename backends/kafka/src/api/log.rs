@@ -44,8 +44,9 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 /// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
 /// added, it completes its sends in flight before it sends a key to a new partition.
 ///
-/// While a partition's leader changes, librdkafka can store the records in flight twice, or give one an unknown outcome.
-/// `max.in.flight=1` avoids both, and costs a round trip for each batch.
+/// If a record fails after it was accepted, the records of its key that wait behind it are refused, with an error that
+/// does not blame them. Records that are sent after the failure are stored again. Other keys are not affected. A
+/// partition has one batch in flight, so it stores at most `batch.size` bytes per round trip.
 ///
 /// All producers of a topic must use the same partitioner, so the log adopts the topic's; see [`KafkaOptions::router`].
 ///
@@ -54,9 +55,8 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 ///
 /// # Durability
 /// [`Replicated`](procession_core::Durability::Replicated): a receipt means that all in-sync
-/// replicas have the record. A record that is not acknowledged within librdkafka's
-/// `delivery.timeout.ms` (5 minutes by default, see [`KafkaOptions::set`]) is refused and handed
-/// back, or has an unknown outcome if it may have been written.
+/// replicas have the record, exactly once. If a record is not acknowledged within `delivery.timeout.ms` (5 minutes by
+/// default, see [`KafkaOptions::set`]), it fails, and so do the records that wait for its partition.
 ///
 /// # Reading
 /// Records of open and aborted transactions are not read, unless you change `isolation.level`.
@@ -80,13 +80,12 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 /// the broker decides.
 ///
 /// If the broker refuses a batch of several records as too large, the producer halves its batch
-/// size. Those records are sent again, or handed back with a retryable error if later ones were
-/// already sent.
+/// size and sends them again.
 ///
 /// # Failed sends
-/// A send that times out is `Refused` if the producer has sent no records since accepting it.
-/// Otherwise it is `Unknown`, because a replaced leader may have stored it. An error code that this
-/// build does not know is logged with its number, and treated as transient.
+/// A send that times out is `Refused` if it was certainly not written, and otherwise `Unknown`. A send is also `Unknown`
+/// if a request is retried and another is refused while it is in flight, because it may then be stored twice. An error
+/// code that this build does not know is logged with its number, and treated as transient.
 ///
 /// | The broker refuses | Kind | Outbox and spool | Dead-letter write |
 /// |---|---|---|---|
@@ -112,8 +111,6 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 /// seconds at most.
 ///
 /// # Limits
-/// - A producer's first records to a partition can fail with `Unknown` while later ones are stored, if the partition is
-///   new or its leader is changing. If a gap matters, await each send of a key, or use the spool.
 /// - After a topic grows, two producers can disagree about its count until each has been sending for 10 s. A member or
 ///   relay that takes over trusts the count of the broker that it asks.
 /// - An old owner's commit can land after the new owner's. This causes repeats, never loss.

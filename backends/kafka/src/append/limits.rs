@@ -1,7 +1,10 @@
 //! Size limits for sending, and the producer configuration that follows from them.
 
+use std::time::Duration;
+
 use procession_core::{LETTER_HEADER, Record};
 
+use super::backlog::Batching;
 use crate::config::{Config, Settings};
 
 /// What brokers accept by default, and librdkafka's default `batch.size`.
@@ -69,8 +72,31 @@ impl Limits {
         config
     }
 
-    /// Adapts `config` to records that [need compression](Self::needs_compression).
-    pub(super) fn allow_compressed(self, config: &mut Config) {
-        config.set("message.max.bytes", self.client_bytes.max(UNCHECKED_BYTES_MAX).to_string());
+    /// Reads the properties that [`leave_batching_to_us`] turns off. The defaults are librdkafka's.
+    pub(super) fn batching(self, config: &Config) -> Batching {
+        let number = |name, default: f64| {
+            let chosen = config.get(name).and_then(|value| value.trim().parse().ok());
+            chosen.filter(|value| (0.0..=f64::from(i32::MAX)).contains(value)).unwrap_or(default)
+        };
+        let millis = |name, default| Duration::from_secs_f64(number(name, default) / 1000.0);
+        let bytes = number("batch.size", DEFAULT_BATCH_BYTES as f64) as usize;
+        Batching {
+            linger: millis("linger.ms", 5.0),
+            records_max: (number("batch.num.messages", 10_000.0) as usize).max(1),
+            bytes_max: bytes.min(self.client_bytes).saturating_sub(BATCH_COST_BYTES),
+            timeout: Some(millis("message.timeout.ms", 300_000.0)).filter(|it| !it.is_zero()),
+        }
     }
+}
+
+/// Makes a client send whatever it is given for a partition at once, in one request, and retry it for ever. Its own
+/// limits and timeout would split a batch, of which the first part could fail and the second be stored.
+pub(super) fn leave_batching_to_us(mut config: Config) -> Config {
+    config
+        .set("linger.ms", "0")
+        .set("batch.num.messages", "1000000")
+        .set("batch.size", CLIENT_BYTES_MAX.to_string())
+        .set("message.max.bytes", CLIENT_BYTES_MAX.to_string())
+        .set("message.timeout.ms", "0");
+    config
 }

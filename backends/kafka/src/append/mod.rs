@@ -1,18 +1,20 @@
 //! Appending: one client sends all records of a log, in call order.
 //!
 //! ```text
-//!  append ──> SharedProducer ──> Producer (librdkafka) ──> brokers
-//!                └ holds records while there is no client      │
-//!  Appending <── InFlightRecord <── thread <── reports <───────┘
+//!  append ──> Backlog ──> thread ──> Flights ──> Producer (librdkafka) ──> brokers
+//!                ^          │ │         ^             │
+//!                └─returned─┘ │         └── reports ──┘
+//!  Appending <── outcomes ────┘
 //! ```
 //!
-//! The producer thread creates the client for the first record, and replaces it after a fatal
-//! error, after failed authentication, and when it needs another codec or smaller batches. To keep order, it
-//! first drains the old client's reports. The new client gets the unsent records, then the held
-//! ones.
+//! librdkafka gets one batch of a partition at a time. The later records wait in the `Backlog`, so none can be stored
+//! behind a failed one of its key.
 //!
-//! Records are also held, from the first one whose key has changed partition, until the client has none in flight.
+//! The producer thread creates the client for the first record. It replaces the client after a fatal error, failed
+//! authentication or a timeout, and when it needs another codec.
 
+mod backlog;
+mod flights;
 mod limits;
 mod producer;
 mod record;
@@ -22,18 +24,20 @@ mod tuning;
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
+use std::time::Instant;
 
 use procession_core::{
-    Appending, Batch, Durability, Error, ErrorKind, LogInfo, Partition, Permit, Record,
+    Appending, Batch, Durability, Error, ErrorKind, LETTER_HEADER, LogInfo, Partition, Permit,
+    Record,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 pub(crate) use limits::{DEFAULT_BATCH_BYTES, Limits};
 pub(crate) use producer::SharedProducer;
 use producer::State;
-use record::InFlightRecord;
-use record::{PermitShare, appending, error};
+use record::{Ending, InFlightRecord, PermitShare, appending, complete_all, error};
 pub(crate) use transaction::{Outputs, Transaction, TransactionFailure, TransactionalProducer};
+use tuning::Tuning;
 
 use crate::config::KafkaOptions;
 use crate::native::Producer;
@@ -58,79 +62,63 @@ impl Sender {
         // Refuse them after unlocking: a waker or a released permit may call `append` again.
         let mut refused = Vec::new();
         let mut state = self.shared.lock();
-        let mut routes = self.shared.routes();
+        let now = Instant::now();
         let queued = records.into_iter().map(|(partition, record)| {
-            self.shared.prepare_for(&mut state, &record);
-            let compressed = self.shared.compress_if_needed(&mut state, &record);
+            // A topic with one dead letter holds nothing else.
+            if !state.is_running && record.headers().get(LETTER_HEADER).is_some() {
+                state.tune(Tuning::FOR_LETTERS);
+            }
+            let compressed = self.shared.limits().needs_compression(&record);
+            if compressed {
+                state.tune(Tuning::COMPRESSING);
+            }
             let refusal =
                 refusal(info, durability, stamp.is_some(), partition, &record, compressed);
-            let waits = refusal.is_none() && routes.must_wait(info, partition, &record);
-            let (number, info) = (self.shared.number(), Arc::clone(info));
+            let has_moved = refusal.is_none() && state.routes.must_wait(info, partition, &record);
             let in_flight = InFlightRecord::new(
-                number,
-                waits,
-                info,
+                state.backlog.number(),
+                now,
+                Arc::clone(info),
                 partition,
                 encode_timestamp(record),
                 share(),
             );
-            let taken = match refusal {
-                Some(error) => Err(error),
-                None => self
-                    .send(&mut state, &in_flight)
-                    .map_err(|code| in_flight.delivery_error(code, None)),
-            };
-            if let Err(error) = taken {
-                refused.push((Arc::clone(&in_flight), error));
+            let refusal = refusal.or_else(|| {
+                self.start(&mut state).err().map(|code| in_flight.delivery_error(code, None))
+            });
+            if let Some(error) = refusal {
+                refused.push((Arc::clone(&in_flight), Ending::Refused(error)));
+            } else if let Some(due) = state.backlog.push(Arc::clone(&in_flight), has_moved) {
+                state.wake_by(due);
             }
             in_flight
         });
         let queued = queued.collect();
-        drop((routes, state));
-        for (in_flight, error) in refused {
-            drop(in_flight.refuse(error));
-        }
+        drop(state);
+        complete_all(refused);
         drop(share);
         appending(queued)
-    }
-
-    fn send(&self, state: &mut State, in_flight: &Arc<InFlightRecord>) -> Result<(), Code> {
-        match state {
-            State::Open(producer) if in_flight.waits() => {
-                self.shared.hold_until_idle();
-                producer.wake();
-                *state = State::Held(vec![Arc::clone(in_flight)]);
-            }
-            State::Open(producer) => match producer.send(in_flight) {
-                // The producer thread is about to notice and replace the client.
-                Err(Code::Fatal) => *state = State::Held(vec![Arc::clone(in_flight)]),
-                other => return other,
-            },
-            State::Held(queued) => queued.push(Arc::clone(in_flight)),
-            State::Idle => *state = self.start(vec![Arc::clone(in_flight)])?,
-        }
-        Ok(())
     }
 
     /// Creates the client of a park topic before its first record. librdkafka asks for a producer id only after a client
     /// is 500 ms old, and every claim waits for an append.
     pub(crate) fn start_for_letters(&self) {
         let mut state = self.shared.lock();
-        self.shared.prepare_for_letters(&mut state);
+        state.tune(Tuning::FOR_LETTERS);
+        state.wake_by(Instant::now());
         // After a failure, the first append tries again and reports it.
-        if matches!(*state, State::Idle)
-            && let Ok(started) = self.start(Vec::new())
-        {
-            *state = started;
-        }
+        let _ = self.start(&mut state);
     }
 
-    /// Starts the producer thread. Call it under the `state` lock, and store the result there.
-    fn start(&self, held: Vec<Arc<InFlightRecord>>) -> Result<State, Code> {
-        let shared = Arc::clone(&self.shared);
-        let started = spawn("append", move || shared.run());
-        *lock(&self.thread) = Some(started.map_err(|_| Code::CriticalSystemResource)?);
-        Ok(State::Held(held))
+    /// Starts the producer thread, unless it runs.
+    fn start(&self, state: &mut State) -> Result<(), Code> {
+        if !state.is_running {
+            let shared = Arc::clone(&self.shared);
+            let started = spawn("append", move || shared.run());
+            *lock(&self.thread) = Some(started.map_err(|_| Code::CriticalSystemResource)?);
+            state.is_running = true;
+        }
+        Ok(())
     }
 }
 

@@ -1,12 +1,13 @@
 //! An unacknowledged record, and the future that resolves to its outcome.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
 
 use procession_core::{
-    Appending, Error, ErrorKind, LogId, LogInfo, OneOrMany, Outcome, Partition, PartitionId,
-    Permit, Receipt, Receipts, Record, Timestamp,
+    Appending, Error, ErrorKind, GroupKey, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition,
+    PartitionId, Permit, Receipt, Receipts, Record, Timestamp,
 };
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
@@ -18,10 +19,9 @@ use crate::support::timestamps::decode_timestamp;
 pub(crate) struct InFlightRecord {
     /// Increases in call order.
     number: u64,
-    /// Its key has changed partition, so it is sent only after all earlier records have completed.
-    waits: bool,
-    /// How many failed clients have returned it unsent.
-    returned: AtomicU8,
+    appended_at: Instant,
+    /// The most that it adds to an uncompressed batch.
+    batch_bytes: usize,
     /// How many Produce requests its client had sent when it took the record.
     requests_before: AtomicU64,
     info: Arc<LogInfo>,
@@ -29,12 +29,19 @@ pub(crate) struct InFlightRecord {
     state: Mutex<State>,
 }
 
-/// Why an outcome is unknown although the client has not failed. See `Producer::report`.
-const NO_OFFSET: &str = "Kafka has not confirmed it with an offset, which can happen while a partition's leader changes; \
-                         `max.in.flight=1` avoids that, and is slower";
+/// The most that Kafka's format adds to a record, and to each of its headers.
+const RECORD_COST_BYTES: usize = 32;
+const HEADER_COST_BYTES: usize = 10;
 
-/// Limits resends: if this many clients in a row fail before sending, the cause is persistent.
-const RESENDS_MAX: u8 = 5;
+/// What has become of a record.
+pub(super) enum Ending {
+    Stored(Offset),
+    Refused(Error),
+    Unknown(Error),
+}
+
+/// A record whose sender has yet to be told, which must not happen under a lock.
+pub(super) type Ended = (Arc<InFlightRecord>, Ending);
 
 enum State {
     Pending { record: Record, permit: Option<PermitShare>, waker: Option<Waker> },
@@ -54,17 +61,19 @@ pub(crate) type Fatal = (Code, String);
 impl InFlightRecord {
     pub(super) fn new(
         number: u64,
-        waits: bool,
+        appended_at: Instant,
         info: Arc<LogInfo>,
         partition: Partition,
         record: Record,
         permit: Option<PermitShare>,
     ) -> Arc<Self> {
+        let header_bytes = HEADER_COST_BYTES * record.headers().iter().count();
+        let batch_bytes = record.size_bytes() + RECORD_COST_BYTES + header_bytes;
         let state = Mutex::new(State::Pending { record, permit, waker: None });
         Arc::new(Self {
             number,
-            waits,
-            returned: AtomicU8::new(0),
+            appended_at,
+            batch_bytes,
             requests_before: AtomicU64::new(0),
             info,
             partition,
@@ -76,63 +85,103 @@ impl InFlightRecord {
         self.number
     }
 
-    pub(super) const fn waits(&self) -> bool {
-        self.waits
+    pub(super) const fn appended_at(&self) -> Instant {
+        self.appended_at
     }
 
-    /// Counts one failed client, and returns whether the next one should try again.
-    pub(super) fn may_resend(&self) -> bool {
-        self.returned.fetch_add(1, Ordering::Relaxed) < RESENDS_MAX
+    pub(super) const fn batch_bytes(&self) -> usize {
+        self.batch_bytes
     }
 
-    /// Sets the outcome from a delivery report and wakes the sender. The caller drops the permit.
-    pub(super) fn complete(
-        &self,
-        report: DeliveryReport,
-        fatal: Option<&Fatal>,
-    ) -> Option<PermitShare> {
-        self.end(|record| match report {
-            DeliveryReport::Stored(offset) => {
-                Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
-            }
+    pub(super) const fn partition(&self) -> Partition {
+        self.partition
+    }
+
+    /// The key within which it is ordered, if any.
+    pub(super) fn group(&self) -> Option<GroupKey> {
+        let group = |record: &Record| {
+            record.key().cloned().or_else(|| record.is_serial().then(|| GroupKey::from("")))
+        };
+        self.inspect(group).flatten()
+    }
+
+    /// Interprets the last delivery report that the record gets.
+    pub(super) fn ending(&self, report: DeliveryReport, fatal: Option<&Fatal>) -> Ending {
+        match report {
+            DeliveryReport::Stored(offset) => Ending::Stored(offset),
             // Brokers before Kafka 2.4 answer CORRUPT_MESSAGE.
-            DeliveryReport::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
-                let hint =
-                    "the broker rejected a record without a key; compaction requires a key in \
+            DeliveryReport::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage))
+                if self.inspect(|record| record.key().is_none()) == Some(true) =>
+            {
+                let hint = "the broker rejected a record without a key; compaction requires a key in \
                      every record, so set a key, or use `cleanup.policy=delete` for a \
                      dead-letter or park topic";
-                Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal).with_hint(hint))
+                Ending::Refused(self.delivery_error(code, fatal).with_hint(hint))
             }
             // With a key, the batch was damaged on its way.
             DeliveryReport::Refused(code @ Code::InvalidMessage) => {
-                Outcome::Refused(decode_timestamp(record), self.transient(explain(code)))
+                Ending::Refused(self.error(ErrorKind::Unavailable).with_hint(explain(code)))
             }
-            DeliveryReport::Refused(code) => Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal)),
+            DeliveryReport::Refused(code) => Ending::Refused(self.delivery_error(code, fatal)),
             DeliveryReport::Unknown(code) => {
                 let reason = match (fatal, code) {
                     (Some((_, reason)), _) => reason.clone(),
-                    (None, Code::OutOfOrderSequenceNumber) => NO_OFFSET.to_owned(),
+                    // See `Producer::report`.
+                    (None, Code::OutOfOrderSequenceNumber) => {
+                        "Kafka has not confirmed it with an offset".to_owned()
+                    }
+                    (None, Code::PurgeQueue | Code::PurgeInflight) => {
+                        "no broker had acknowledged it when a send timed out (`delivery.timeout.ms`) or the log was \
+                         dropped"
+                            .to_owned()
+                    }
                     (None, code) => code.to_string(),
                 };
                 let hint = format!("the record may or may not be stored: {reason}");
                 let error = self.error(ErrorKind::Unknown).with_hint(hint);
-                Outcome::Unknown(error.caused_by(KafkaError::MessageProduction(code)))
+                Ending::Unknown(error.caused_by(KafkaError::MessageProduction(code)))
             }
-        })
+        }
     }
 
-    /// Hands back a record that was never sent. The caller drops the permit.
-    pub(super) fn refuse(&self, error: Error) -> Option<PermitShare> {
-        self.end(|record| Outcome::Refused(decode_timestamp(record), error))
+    /// The record is stored, but an earlier attempt may be too.
+    pub(super) fn repeated(&self) -> Ending {
+        Ending::Unknown(self.error(ErrorKind::Unknown).with_hint(
+            "the record may be stored twice: the producer retried a request while a broker refused another",
+        ))
     }
 
-    fn end(&self, outcome: impl FnOnce(Record) -> Outcome) -> Option<PermitShare> {
+    pub(super) fn timed_out(&self) -> Error {
+        self.error(ErrorKind::Timeout)
+            .with_hint("its partition has not stored a record within `delivery.timeout.ms`")
+            .caused_by(KafkaError::MessageProduction(Code::MessageTimedOut))
+    }
+
+    /// The refusal of a record whose predecessor has failed with `cause`. It never blames this record.
+    pub(super) fn follows_failure(&self, cause: &Error) -> Error {
+        let kind = match cause.kind() {
+            kind @ (ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Timeout) => kind,
+            _ => ErrorKind::Unavailable,
+        };
+        self.error(kind).with_hint(format!(
+            "not sent, because an earlier record of its key has failed: {cause}"
+        ))
+    }
+
+    /// Sets the outcome and wakes the sender. The caller drops the permit.
+    fn complete(&self, ending: Ending) -> Option<PermitShare> {
         let mut state = lock(&self.state);
         let State::Pending { record, permit, waker } = std::mem::replace(&mut *state, State::Taken)
         else {
             unreachable!("a record is completed only once");
         };
-        *state = State::Completed(outcome(record));
+        *state = State::Completed(match ending {
+            Ending::Stored(offset) => {
+                Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
+            }
+            Ending::Refused(error) => Outcome::Refused(decode_timestamp(record), error),
+            Ending::Unknown(error) => Outcome::Unknown(error),
+        });
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -173,11 +222,6 @@ impl InFlightRecord {
         ))
     }
 
-    /// A refusal after which the same record may be accepted.
-    pub(super) fn transient(&self, hint: String) -> Error {
-        self.error(ErrorKind::Unavailable).with_hint(hint)
-    }
-
     /// Applies `inspect` to the record, unless it has completed.
     pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&Record) -> T) -> Option<T> {
         match &*lock(&self.state) {
@@ -206,6 +250,19 @@ impl InFlightRecord {
             State::Pending { .. } | State::Taken => {
                 Outcome::Unknown(self.error(ErrorKind::Unknown))
             }
+        }
+    }
+}
+
+/// Gives the records their outcomes. Call it without a lock: a waker or a released permit may call `append`.
+pub(super) fn complete_all(ended: Vec<Ended>) {
+    // Merge permits of the same producer, so that it is woken once for many records.
+    let mut merged: Option<Permit> = None;
+    for (record, ending) in ended {
+        match (record.complete(ending), &mut merged) {
+            (Some(PermitShare::Whole(permit)), Some(merged)) => drop(merged.merge(permit)),
+            (Some(PermitShare::Whole(permit)), none) => *none = Some(permit),
+            (part, _) => drop(part),
         }
     }
 }
@@ -239,7 +296,7 @@ unsafe impl Outgoing for InFlightRecord {
     }
 
     fn purged(&self, report: DeliveryReport) {
-        drop(self.complete(report, None));
+        drop(self.complete(self.ending(report, None)));
     }
 }
 

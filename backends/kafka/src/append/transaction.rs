@@ -134,7 +134,7 @@ impl TransactionalProducer {
             return Ok(());
         }
         (self.client, self.partitions) = (None, partitions);
-        self.client = Some(self.open(&self.tuning.apply(&self.config, |_| ()))?);
+        self.client = Some(self.open(&self.tuning.apply(&self.config))?);
         Ok(())
     }
 

@@ -55,6 +55,15 @@ impl Tuning {
         }
     }
 
+    pub(super) const fn batch_bytes_max(self) -> usize {
+        self.batch_bytes_max
+    }
+
+    /// Whether both differ at most in the size of batches.
+    pub(super) fn has_client_of(self, other: Self) -> bool {
+        Self { batch_bytes_max: other.batch_bytes_max, ..self } == other
+    }
+
     /// The settings with which the records of `batch` may be accepted, if there are any.
     pub(super) fn after(self, batch: RefusedBatch) -> Option<Self> {
         let next = match self.codec {
@@ -70,8 +79,7 @@ impl Tuning {
         (next != self).then_some(next)
     }
 
-    /// `compressing` adapts the size limit to records that need compression.
-    pub(super) fn apply(self, config: &Config, compressing: impl FnOnce(&mut Config)) -> Config {
+    pub(super) fn apply(self, config: &Config) -> Config {
         let mut config = config.clone();
         if let Some(bytes) = config.get("batch.size").and_then(|it| it.parse::<usize>().ok()) {
             config.set("batch.size", bytes.min(self.batch_bytes_max).to_string());
@@ -80,7 +88,6 @@ impl Tuning {
             config.set(AUTO_CREATE, "false");
         }
         if self.codec != Codec::Configured {
-            compressing(&mut config);
             // A high level, because the result should be no larger than what the source's producer achieved.
             config.set("compression.codec", "zstd").set("compression.level", "9");
             // A dynamically linked librdkafka may lack zstd.

@@ -65,6 +65,8 @@ pub(crate) fn canonical(name: &str) -> &str {
         "acks" | "request.required.acks" => "acks",
         "enable.auto.commit" | "auto.commit.enable" => "enable.auto.commit",
         "compression.codec" | "compression.type" => "compression.codec",
+        "delivery.timeout.ms" | "message.timeout.ms" => "message.timeout.ms",
+        "queue.buffering.max.ms" => "linger.ms",
         "metadata.broker.list" => "bootstrap.servers",
         "max.partition.fetch.bytes" => "fetch.message.max.bytes",
         "sasl.mechanisms" => "sasl.mechanism",

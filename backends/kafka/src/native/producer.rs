@@ -1,13 +1,15 @@
 //! A librdkafka producer, and its delivery reports.
 
+use std::collections::HashSet;
 use std::ffi::{c_char, c_int, c_void};
 use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use procession_core::{ErrorKind, Headers, Offset, Record};
+use procession_core::{ErrorKind, Headers, Offset, Partition, Record};
+use rdkafka::TopicPartitionList;
 use rdkafka::bindings::rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED as NOT_PERSISTED;
 use rdkafka::bindings::{self, rd_kafka_resp_err_t, rd_kafka_t, rd_kafka_vtype_t as arg};
 use rdkafka::client::{Client, ClientContext};
@@ -17,12 +19,15 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaType};
 use super::client::{Context, Topic, fatal_error, metadata, start};
 use super::code::{self, RawCode};
 use super::event::{Event, EventKind};
+use super::ffi::text;
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::responses::{Responses, watch};
+use super::retries::Retries;
 use crate::config::{Config, Tokens};
 use crate::support::errors::{is_auth_failure, is_throttling, kind_of};
 use crate::support::logging::log_transient;
+use crate::support::{lock, wording};
 
 /// A record that a [`Producer`] holds until its delivery report.
 ///
@@ -55,7 +60,7 @@ pub(crate) struct Producer<T: Outgoing> {
     queue: Queue,
     client: Client<Shared>,
     rebootstrap: Rebootstrap,
-    /// Treated as fatal: librdkafka would retry until every record has timed out.
+    /// Treated as fatal: librdkafka would retry for ever.
     auth_failure: OnceLock<(Code, String)>,
     /// librdkafka holds one reference for each unreported record.
     records: PhantomData<Arc<T>>,
@@ -66,7 +71,19 @@ struct Shared {
     /// Produce requests written to a socket.
     requests: AtomicU64,
     responses: Responses,
+    retries: Retries,
+    /// The addresses of the valid records of refused batches, until they are reported. If a batch has just one bad
+    /// record, librdkafka gives its code to all.
+    bystanders: Mutex<HashSet<usize>>,
     tokens: Option<Arc<Tokens>>,
+}
+
+/// Partitions whose records are not sent until this is dropped. They then go in one request, if they fit.
+pub(crate) struct Paused<'a> {
+    client: &'a Client<Shared>,
+    list: TopicPartitionList,
+    /// Those that the client knows, ascending.
+    partitions: Vec<i32>,
 }
 
 /// How long a dropped producer waits for the reports of purged records.
@@ -106,8 +123,9 @@ impl<T: Outgoing> Producer<T> {
                 ptr::null_mut(),
             );
         }
-        let (requests, responses) = Default::default();
-        let shared = Shared { requests, responses, tokens: config.tokens() };
+        let (requests, responses, bystanders) = Default::default();
+        let retries = Retries::new(&config);
+        let shared = Shared { requests, responses, retries, bystanders, tokens: config.tokens() };
         let client = start(&config, native, RDKafkaType::RD_KAFKA_PRODUCER, shared)?;
         let topics = topics.iter().map(|topic| Topic::new(&client, topic));
         let topics = topics.collect::<Result<_, _>>().map_err(KafkaError::Global)?;
@@ -202,20 +220,57 @@ impl<T: Outgoing> Producer<T> {
     }
 
     /// Whether nothing is left to report.
-    pub(crate) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         // SAFETY: the client is alive.
         unsafe { bindings::rd_kafka_outq_len(self.client.native_ptr()) == 0 }
     }
 
-    /// Sends lingering records now.
-    pub(crate) fn flush(&self) {
-        // SAFETY: the client is alive. The call blocks for 10 ms at most; reports show what was
-        // sent.
-        let _ = unsafe { bindings::rd_kafka_flush(self.client.native_ptr(), 10) };
+    /// Pauses those of the `partitions` that the client knows. Waits for librdkafka's main thread, not for a broker.
+    pub(crate) fn pause(
+        &self,
+        topic: &str,
+        partitions: impl Iterator<Item = Partition>,
+    ) -> Paused<'_> {
+        let mut list = TopicPartitionList::new();
+        for partition in partitions {
+            list.add_partition(topic, partition.get().cast_signed());
+        }
+        if list.count() > 0 {
+            // SAFETY: both are alive. Each element gets its own result, which is one of librdkafka's own codes.
+            unsafe { bindings::rd_kafka_pause_partitions(self.native(), list.ptr()) };
+        }
+        let known = list.elements().into_iter().filter(|element| element.error().is_ok());
+        let mut partitions: Vec<_> = known.map(|element| element.partition()).collect();
+        partitions.sort_unstable();
+        Paused { client: &self.client, list, partitions }
+    }
+
+    /// Whether any request may have been sent a second time since the client took this record.
+    pub(crate) fn may_have_resent(&self, outgoing: &T) -> bool {
+        let taken_at = outgoing.requests_before().load(Ordering::Relaxed);
+        self.client.context().retries.is_any_sent_since(taken_at)
+    }
+
+    /// Fails all records now, also those in flight, and passes the remaining reports to `each`.
+    pub(crate) fn purge_all(&self, mut each: impl FnMut(Arc<T>, DeliveryReport)) {
+        let all = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_INFLIGHT;
+        let deadline = Instant::now() + PURGE_WITHIN;
+        let mut has_reports = false;
+        while !self.is_idle() && Instant::now() < deadline {
+            // A purge misses the records that are moving to another broker's thread.
+            if !std::mem::take(&mut has_reports) {
+                // SAFETY: the client is alive.
+                unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), all) };
+            }
+            self.poll(Duration::from_millis(100), |outgoing, report| {
+                has_reports = true;
+                each(outgoing, report);
+            });
+        }
     }
 
     /// Fails the queued records now. A record that was enqueued during a fatal error would
-    /// otherwise wait for the delivery timeout.
+    /// otherwise stay queued.
     pub(crate) fn purge_queued(&self) {
         let what = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_NON_BLOCKING;
         // SAFETY: the client is alive. What is purged is reported like anything else.
@@ -262,7 +317,13 @@ impl<T: Outgoing> Producer<T> {
         let (code, status) = unsafe {
             (RawCode::read(&raw const message.err), bindings::rd_kafka_message_status(message))
         };
-        match Code::from(code) {
+        let is_bystander =
+            || lock(&self.client.context().bystanders).remove(&message._private.addr());
+        let code = match Code::from(code) {
+            code if code != Code::NoError && is_bystander() => Code::InvalidDifferentRecord,
+            code => code,
+        };
+        match code {
             Code::NoError => match u64::try_from(message.offset) {
                 Ok(offset) if has_offset => DeliveryReport::Stored(Offset::new(offset)),
                 // librdkafka also reports this for a failed batch once a later one is stored. That proves nothing if
@@ -279,14 +340,16 @@ impl<T: Outgoing> Producer<T> {
     /// librdkafka reports "not persisted" after `NOT_LEADER_OR_FOLLOWER` and unexpected errors, although a broker can
     /// send those after appending. Only a rejection, or that nothing was sent, proves that a record is not stored.
     fn may_be_stored(&self, outgoing: &T, code: Code) -> bool {
-        let inconclusive = match code {
+        let taken_at = outgoing.requests_before().load(Ordering::Relaxed);
+        match code {
             Code::InvalidDifferentRecord => false,
             _ if is_throttling(code) => false,
-            // After a fatal error, queued records are passed to the next client.
-            Code::PurgeQueue | Code::Fatal => fatal_error(&self.client).is_none(),
-            _ => matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable),
-        };
-        inconclusive && self.requests() > outgoing.requests_before().load(Ordering::Relaxed)
+            Code::PurgeQueue => self.client.context().retries.is_any_queued_since(taken_at),
+            _ => {
+                matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable)
+                    && self.requests() > taken_at
+            }
+        }
     }
 
     fn requests(&self) -> u64 {
@@ -297,12 +360,27 @@ impl<T: Outgoing> Producer<T> {
 impl<T: Outgoing> Drop for Producer<T> {
     /// Gives every remaining record its outcome.
     fn drop(&mut self) {
-        let all = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_INFLIGHT;
-        // SAFETY: the client is alive.
-        unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), all) };
-        let deadline = Instant::now() + PURGE_WITHIN;
-        while !self.is_idle() && Instant::now() < deadline {
-            self.poll(Duration::from_millis(100), |outgoing, report| outgoing.purged(report));
+        self.purge_all(|outgoing, report| outgoing.purged(report));
+    }
+}
+
+impl Paused<'_> {
+    pub(crate) fn contains(&self, partition: Partition) -> bool {
+        self.partitions.binary_search(&partition.get().cast_signed()).is_ok()
+    }
+}
+
+impl Drop for Paused<'_> {
+    fn drop(&mut self) {
+        if self.list.count() == 0 {
+            return;
+        }
+        let client = self.client.native_ptr();
+        // SAFETY: both are alive. The purge names no queue, so it removes nothing.
+        unsafe {
+            bindings::rd_kafka_resume_partitions(client, self.list.ptr());
+            // Resuming wakes no broker's thread, and a flush wakes only those that are connected.
+            bindings::rd_kafka_purge(client, bindings::RD_KAFKA_PURGE_F_NON_BLOCKING);
         }
     }
 }
@@ -329,14 +407,12 @@ unsafe extern "C" fn created(
     _reason: *mut c_char,
     _reason_size: usize,
 ) -> rd_kafka_resp_err_t {
+    let name = c"procession".as_ptr();
     // SAFETY: librdkafka passes a live client; the name is copied.
     unsafe {
-        bindings::rd_kafka_interceptor_add_on_request_sent(
-            client,
-            c"procession".as_ptr(),
-            Some(sent),
-            opaque,
-        )
+        bindings::rd_kafka_interceptor_add_on_response_received(client, name, Some(ended), opaque);
+        bindings::rd_kafka_interceptor_add_on_acknowledgement(client, name, Some(reported), opaque);
+        bindings::rd_kafka_interceptor_add_on_request_sent(client, name, Some(sent), opaque)
     }
 }
 
@@ -355,6 +431,49 @@ unsafe extern "C" fn sent(
         // SAFETY: librdkafka passes a live client, whose context is a `Shared`.
         let shared = unsafe { &*bindings::rd_kafka_opaque(client).cast::<Shared>() };
         shared.requests.fetch_add(1, Ordering::SeqCst);
+    }
+    rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
+}
+
+/// Also runs after a timeout, a broken connection or a purge. `error` is never the code in a response.
+unsafe extern "C" fn ended(
+    client: *mut rd_kafka_t,
+    _socket: c_int,
+    _broker_name: *const c_char,
+    broker_id: i32,
+    api_key: i16,
+    _api_version: i16,
+    _correlation_id: i32,
+    _size: usize,
+    _round_trip_micros: i64,
+    error: rd_kafka_resp_err_t,
+    _opaque: *mut c_void,
+) -> rd_kafka_resp_err_t {
+    if api_key == RDKafkaApiKey::Produce as i16 {
+        // SAFETY: librdkafka passes a live client, whose context is a `Shared`.
+        let shared = unsafe { &*bindings::rd_kafka_opaque(client).cast::<Shared>() };
+        let was_sent = !matches!(Code::from(error), Code::Retry | Code::PurgeQueue);
+        shared.retries.ended(broker_id, shared.requests.load(Ordering::SeqCst), was_sent);
+    }
+    rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
+}
+
+/// Runs for each record, before its report is queued.
+unsafe extern "C" fn reported(
+    client: *mut rd_kafka_t,
+    message: *mut bindings::rd_kafka_message_t,
+    _opaque: *mut c_void,
+) -> rd_kafka_resp_err_t {
+    // SAFETY: librdkafka passes a live message and a live client, whose context is a `Shared`. The reason is null, or
+    // NUL-terminated and valid during this call. It is freed before the report is polled.
+    unsafe {
+        let shared = &*bindings::rd_kafka_opaque(client).cast::<Shared>();
+        if text(bindings::rd_kafka_message_produce_errstr(message))
+            .contains(wording::PART_OF_A_BATCH)
+        {
+            lock(&shared.bystanders).insert((*message)._private.addr());
+        }
+        shared.retries.reported(bindings::rd_kafka_message_broker_id(message));
     }
     rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
 }

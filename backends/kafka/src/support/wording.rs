@@ -38,6 +38,9 @@ pub(crate) const REQUEST_FAILED: &str = "Request failed: ";
 pub(crate) const NO_CONSUMER_PROTOCOL: &str =
     "ConsumerGroupHeartbeatRequest not supported by broker";
 
+/// Part of the reason for a valid record in a refused batch.
+pub(crate) const PART_OF_A_BATCH: &str = "because it was part of a batch";
+
 /// The start of the name of a producer's connection to its transaction coordinator. The tests in `groups` check it.
 pub(crate) const TRANSACTION_COORDINATOR: &str = "TxnCoordinator";
 
@@ -81,6 +84,7 @@ mod tests {
             ["", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
             ["ConsumerGroup", HEARTBEAT_FAILED, " coordinator (%s) no longer available"],
             ["%s", REQUEST_FAILED, "%s: actions %s"],
+            ["Failed to append record ", PART_OF_A_BATCH, " which had"],
             [SOURCE_FIELD, "\"%s\", ", STATE_FIELD],
             [STATE_FIELD, "\"%s\", ", STATE_AGE_FIELD],
         ];

@@ -14,6 +14,7 @@ mod mocked;
 mod ordering_keys;
 mod outages;
 mod partitioners;
+mod prefix;
 mod properties;
 mod readers;
 mod reads;

@@ -176,8 +176,9 @@ fn a_broker_that_goes_away_while_somebody_logs_in_is_away_and_refuses_nobody() {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
 }
 
+/// Each has its own key, so none fails because of another.
 fn numbered(n: usize) -> Record {
-    Record::new("a", n.to_string())
+    Record::new(n.to_string(), n.to_string())
 }
 
 /// The numbers in the partition, in order.
@@ -265,11 +266,7 @@ fn retries_lose_nothing_and_swap_nothing() {
 fn a_fatal_error_replaces_the_client_and_keeps_the_order() {
     let fatal: &[_] = &[Answer::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER];
     let [stored, refused, unknown] = append_under(&[fatal, &[], &[], fatal, &[], fatal, &[]]);
-    assert_eq!(
-        (stored + unknown, refused),
-        (701, 0),
-        "what was never sent goes to the next client"
-    );
+    assert_eq!((stored + unknown, refused), (701, 0), "other keys go to the next client");
     assert!((3..=21).contains(&unknown), "one batch each time, not {unknown} records");
 }
 
@@ -321,14 +318,14 @@ fn a_late_repeat_has_no_receipt_rather_than_a_wrong_one() {
 }
 
 #[test]
-fn a_record_that_is_acknowledged_without_an_offset_is_told_the_cause_and_the_setting() {
+fn a_record_that_is_acknowledged_without_an_offset_is_told_the_cause() {
     let cluster = crate::support::mock("topic", 1);
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
     cluster.request_errors(Api::Produce, &[Answer::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER]);
     let outcomes = block_on(log.append(Batch::one(P0, numbered(0))));
     let [Outcome::Unknown(error)] = outcomes.as_slice() else { panic!("{outcomes:?}") };
     let text = error.to_string();
-    assert!(text.contains("leader changes") && text.contains("`max.in.flight=1`"), "{text}");
+    assert!(text.contains("not confirmed it with an offset"), "{text}");
 }
 
 #[test]

@@ -32,11 +32,16 @@ impl Brokers {
         brokers
     }
 
-    /// What an operator does: `restart`, `halt`, `pause` or `resume`, to all of them or to one `--node`.
+    /// What an operator does: `restart`, `halt`, `crash`, `pause` or `resume`, to all of them or to one `--node`.
     #[track_caller]
     pub(crate) fn operate(&self, arguments: &[&str]) {
         let output = self.script(arguments).unwrap();
         assert!(output.status.success(), "{output:?}");
+    }
+
+    /// The folder of Kafka's jars.
+    pub(crate) fn libs(&self) -> String {
+        String::from_utf8(self.script(&["libs"]).unwrap().stdout).unwrap().trim().to_owned()
     }
 
     fn script(&self, arguments: &[&str]) -> Option<Output> {
