@@ -104,7 +104,8 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 ///
 /// A source record may fit its topic only because its producer compressed it. From the first dead
 /// letter that exceeds the limit uncompressed, the producer compresses with gzip, or with zstd if
-/// that is not enough and the broker accepts it. The order is kept.
+/// that is not enough and the broker accepts it. If the broker refuses compression, letters are
+/// sent without. The order is kept.
 ///
 /// # Dropping
 /// Dropping the last handle blocks until every appended record has an outcome, for about ten

@@ -24,6 +24,8 @@ enum Codec {
     Zstd,
     /// The broker has refused zstd.
     GzipOnly,
+    /// The broker has refused gzip. Where the topic's limit is unknown, a dead letter may fit without it.
+    Uncompressed,
 }
 
 /// A batch that the broker has refused.
@@ -68,6 +70,9 @@ impl Tuning {
     pub(super) fn after(self, batch: RefusedBatch) -> Option<Self> {
         let next = match self.codec {
             Codec::Zstd if is_about_codec(batch.code) => Self { codec: Codec::GzipOnly, ..self },
+            Codec::Gzip | Codec::GzipOnly if is_about_codec(batch.code) => {
+                Self { codec: Codec::Uncompressed, ..self }
+            }
             _ if !is_about_size(batch.code) => self,
             // The topic's limit is unknown, or has been lowered.
             _ if batch.records > 1 => {
@@ -87,7 +92,9 @@ impl Tuning {
         if self.holds_letters {
             config.set(AUTO_CREATE, "false");
         }
-        if self.codec != Codec::Configured {
+        if self.codec == Codec::Uncompressed {
+            config.set("compression.codec", "none");
+        } else if self.codec != Codec::Configured {
             // A high level, because the result should be no larger than what the source's producer achieved.
             config.set("compression.codec", "zstd").set("compression.level", "9");
             // A dynamically linked librdkafka may lack zstd.

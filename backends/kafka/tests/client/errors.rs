@@ -1,12 +1,13 @@
 //! Error codes injected by librdkafka's mock cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::{
-    Epoch, Error, ErrorKind, Failure, Key, Letters, Log, Offset, OffsetStore, Outcome, Policy,
-    Position, Record, Version,
+    Epoch, Error, ErrorKind, Failure, Key, LETTER_HEADER, Letters, Log, Offset, OffsetStore,
+    Outcome, Policy, Position, Record, Version,
 };
 use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_spool::Spool;
@@ -89,6 +90,27 @@ fn a_throttled_dead_letter_is_written_again() {
     let consumer = log.subscribe("audit").on_exhausted(Policy::dead_letter(dead)).until_end();
     let summary = block_on(consumer.run(|_| async { Err::<(), _>(Failure::permanent("invalid")) }));
     assert_eq!(summary.unwrap().records_dead, 1);
+}
+
+/// The mock reports no size limit, and with `message.max.bytes` none is assumed. So a letter of this size is
+/// first sent compressed.
+#[test]
+fn a_dead_letter_is_stored_uncompressed_if_the_broker_refuses_compression() {
+    let (cluster, log) = setup(|options| options);
+    let unsupported = [Answer::RD_KAFKA_RESP_ERR_UNSUPPORTED_COMPRESSION_TYPE];
+    cluster.faults().request_errors(Api::Produce, &unsupported);
+    let sizes = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&sizes);
+    let brokers = proxy(&cluster.brokers(), move |request, _| {
+        noted.lock().unwrap().extend(request.is(Api::Produce).then_some(request.0.len()));
+    });
+    let options = KafkaLog::connect(brokers, "topic").set("message.max.bytes", "1000000");
+    let letters = options.connect_blocking().unwrap();
+    for _ in 0..2 {
+        store(&letters, Record::new("a", vec![7; 20_000]).with_header(LETTER_HEADER, "dead"));
+    }
+    assert!(matches!(sizes.lock().unwrap()[..], [..1000, (20_000..), (20_000..)]), "{sizes:?}");
+    assert_eq!(read_all(&log).unwrap().len(), 3);
 }
 
 #[test]
