@@ -89,7 +89,6 @@ use crate::{Error, ErrorKind};
 /// | Not forwarded | Effect |
 /// |---|---|
 /// | [`pinned`](Self::pinned) | An outbox relay can lose records in a failover of PostgreSQL |
-/// | [`settle_router`](Self::settle_router) | Outputs and an outbox relay can send a key to another Kafka partition than its other producers do |
 /// | [`cleanup_policy`](Self::cleanup_policy) | Retention and compaction are neither reported nor refused |
 /// | That, or [`own_store`](Self::own_store) | Retention does not wait for a subscription in another store, and finished letters never expire |
 /// | [`growth`](Self::growth), [`has_barriers`](Self::has_barriers), [`barriers`](Self::barriers), [`resizes`](Self::resizes) | Keys can be reordered when the partition count changes |
@@ -106,19 +105,6 @@ use crate::{Error, ErrorKind};
 pub trait Log: Send + Sync {
     /// The properties of the log. Must be cheap.
     fn info(&self) -> Arc<LogInfo>;
-
-    /// Waits until [`LogInfo::router`] is final. By default it always is, but a Kafka log adopts the partitioner of its
-    /// topic. Call this before you route records yourself; a [`Producer`](crate::Producer) does not need it.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: it writes nothing.
-    ///
-    /// # Errors
-    /// [`Mismatch`](ErrorKind::Mismatch) or [`Denied`](ErrorKind::Denied) if the log cannot choose a router, and a
-    /// retryable error during an outage.
-    async fn settle_router(&self) -> Result<(), Error> {
-        Ok(())
-    }
 
     /// When this log deletes records on its own, as far as the backend knows. Cheap.
     ///
@@ -368,7 +354,6 @@ macro_rules! forward_log {
         #[deny(clippy::missing_trait_methods)]
         impl<L: Log + ?Sized> Log for $ty {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
-            async fn settle_router(&self) -> Result<(), Error> { (**self).settle_router().await }
             fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
             fn as_any(&self) -> Option<&dyn std::any::Any> { (**self).as_any() }
             fn own_store(&self) -> Option<Arc<dyn OffsetStore>> { (**self).own_store() }

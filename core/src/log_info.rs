@@ -18,7 +18,7 @@ pub struct LogInfo {
     pub partitions: NonZeroU32,
     /// The generation of the routing.
     pub routing: RoutingEpoch,
-    /// Maps keys to partitions. It can change once; see [`Log::settle_router`](crate::Log::settle_router).
+    /// Maps keys to partitions. It can change once; see [`Router::settle`].
     pub router: Arc<dyn Router>,
     /// The level a record must reach before it is delivered.
     pub delivers: Durability,

@@ -7,6 +7,9 @@ use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
 
+use crate::Error;
+use crate::runtime::BoxFuture;
+
 /// A pure function from a key to a partition, like a Kafka partitioner.
 ///
 /// For the life of a log, the same key and partition count must give the same partition in every
@@ -34,6 +37,20 @@ pub trait Router: Send + Sync {
 
     /// The partition of `key`, below `partitions`.
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32;
+
+    /// Waits until the log's [`info`](crate::Log::info) has its final router. By default that is this one, but a Kafka
+    /// log adopts the partitioner of its topic. Call this before you route records yourself, and then get the router
+    /// again. A [`Producer`](crate::Producer) does not need it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it writes nothing.
+    ///
+    /// # Errors
+    /// [`Mismatch`](crate::ErrorKind::Mismatch) or [`Denied`](crate::ErrorKind::Denied) if the log cannot choose a
+    /// router, and a retryable error during an outage.
+    fn settle(&self) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -44,6 +61,10 @@ impl<R: Router + ?Sized> Router for Arc<R> {
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
         (**self).route(key, partitions)
+    }
+
+    fn settle(&self) -> BoxFuture<'static, Result<(), Error>> {
+        (**self).settle()
     }
 }
 

@@ -209,10 +209,6 @@ impl Log for AnyLog {
         either!(self, log => log.uncommitted())
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        either!(self, log => log.settle_router().await)
-    }
-
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         either!(self, log => log.pinned().await)
     }

@@ -88,9 +88,6 @@ impl Log for Fenced {
     fn former_uuid(&self) -> Option<LogUuid> {
         self.log.former_uuid()
     }
-    async fn settle_router(&self) -> Result<(), Error> {
-        self.log.settle_router().await
-    }
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         self.log.pinned().await
     }

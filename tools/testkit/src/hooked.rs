@@ -34,7 +34,6 @@ pub struct Hooked<T> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    SettleRouter,
     Read,
     Ends,
     Claim,
@@ -178,11 +177,6 @@ impl<T: Shared> Hooked<T> {
 impl<T: Log + Shared> Log for Hooked<T> {
     fn info(&self) -> Arc<LogInfo> {
         self.info.as_ref().map_or_else(|| self.inner.info(), |hook| hook(&self.inner))
-    }
-
-    async fn settle_router(&self) -> Result<(), Error> {
-        self.enter(Call::SettleRouter).await?;
-        self.inner.settle_router().await
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {

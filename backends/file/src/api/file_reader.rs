@@ -248,10 +248,6 @@ impl Log for FileReader {
         None
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         Ok(None)
     }

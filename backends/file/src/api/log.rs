@@ -317,10 +317,6 @@ impl Log for FileLog {
         None
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         Ok(None)
     }

@@ -219,10 +219,6 @@ impl Log for KafkaLog {
         self.0.state.info()
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        self.0.partitioner.settle().await
-    }
-
     fn cleanup_policy(&self) -> CleanupPolicy {
         let cleanup = *lock(&self.0.cleanup);
         let mut policy = cleanup.unwrap_or_else(|code| {

@@ -72,10 +72,6 @@ impl Log for MatchedLog {
         self.log.info()
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        self.log.settle_router().await
-    }
-
     fn cleanup_policy(&self) -> CleanupPolicy {
         self.log.cleanup_policy()
     }

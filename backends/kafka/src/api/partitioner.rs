@@ -6,7 +6,7 @@
 //!
 //! A `Producer` routes at its call, so possibly before the router is known. Its batches are the ones with a permit, and
 //! only they start a sample, are routed again, or are refused. Other callers, such as the writer of dead letters,
-//! choose partitions themselves or have awaited `Log::settle_router`.
+//! choose partitions themselves or have awaited `Router::settle`.
 
 mod fit;
 mod sample;
@@ -23,7 +23,8 @@ use futures::channel::oneshot;
 use futures::executor::block_on;
 use futures::future::{Either, select};
 use procession_core::{
-    Appending, Batch, Error, ErrorKind, LogInfo, OneOrMany, Outcome, Partition, Record, Remedy,
+    Appending, Batch, BoxFuture, Error, ErrorKind, LogInfo, OneOrMany, Outcome, Partition, Record,
+    Remedy, Router, RouterId,
 };
 
 use self::fit::Known;
@@ -75,6 +76,29 @@ struct Held {
     reply: oneshot::Sender<Appending>,
 }
 
+/// The log's router until a sample has chosen one.
+struct Provisional {
+    router: Arc<dyn Router>,
+    /// Weak, because the gate has the log's state.
+    gate: Weak<Gate>,
+}
+
+impl Router for Provisional {
+    fn id(&self) -> RouterId {
+        self.router.id()
+    }
+
+    fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
+        self.router.route(key, partitions)
+    }
+
+    fn settle(&self) -> BoxFuture<'static, Result<(), Error>> {
+        let closed = || Error::new(ErrorKind::Closed, "find the partitioner of a topic");
+        let gate = self.gate.upgrade().ok_or_else(closed);
+        Box::pin(async move { gate?.settle().await })
+    }
+}
+
 impl Partitioner {
     pub(super) fn new(state: &Arc<TopicState>, clients: &Arc<Clients>, sender: Sender) -> Self {
         let sender = Arc::new(sender);
@@ -89,25 +113,17 @@ impl Partitioner {
             queue: Mutex::default(),
             thread_ended: Condvar::new(),
         };
-        Self { gate: Arc::new(gate), sender }
+        let gate = Arc::new(gate);
+        if !is_settled {
+            let router = Arc::clone(&state.options.router);
+            let provisional = Provisional { router, gate: Arc::downgrade(&gate) };
+            Arc::make_mut(&mut lock(&state.info)).router = Arc::new(provisional);
+        }
+        Self { gate, sender }
     }
 
     pub(super) fn sender(&self) -> &Sender {
         &self.sender
-    }
-
-    /// Resolves when the router is final, or one sample has failed.
-    pub(super) async fn settle(&self) -> Result<(), Error> {
-        if self.gate.has_changed.get().is_some() {
-            return Ok(());
-        }
-        let (reply, result) = oneshot::channel();
-        {
-            let mut queue = lock(&self.gate.queue);
-            self.gate.start(&mut queue)?;
-            queue.waiters.push(reply);
-        }
-        result.await.unwrap_or_else(|_| Err(self.gate.error(ErrorKind::Closed)))
     }
 
     /// Never blocks on the brokers.
@@ -162,6 +178,20 @@ impl Drop for Partitioner {
 }
 
 impl Gate {
+    /// Resolves when the router is final, or one sample has failed.
+    async fn settle(self: Arc<Self>) -> Result<(), Error> {
+        if self.has_changed.get().is_some() {
+            return Ok(());
+        }
+        let (reply, result) = oneshot::channel();
+        {
+            let mut queue = lock(&self.queue);
+            self.start(&mut queue)?;
+            queue.waiters.push(reply);
+        }
+        result.await.unwrap_or_else(|_| Err(self.error(ErrorKind::Closed)))
+    }
+
     fn may_pass(&self, batch: &Batch) -> bool {
         self.has_changed.get().is_some() || !is_from_producer(batch)
     }

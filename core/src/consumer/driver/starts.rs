@@ -41,6 +41,7 @@ pub(super) async fn resolve(engine: &Engine) -> Result<Vec<Vec<Offset>>, Error> 
 pub(super) async fn settle_routers(engine: &Engine) -> Result<(), Error> {
     let (wanted, waits) = (|| !engine.is_stopping(), |error| Warning::StartWaits { error });
     let outputs = engine.options().outputs.iter();
-    try_join_all(outputs.map(|log| retry(engine, wanted, waits, || log.settle_router()))).await?;
+    try_join_all(outputs.map(|log| retry(engine, wanted, waits, || log.info().router.settle())))
+        .await?;
     Ok(())
 }

@@ -37,7 +37,7 @@ impl Target {
             let attempt = async move {
                 let connecting = connect().into_future();
                 let log: Arc<dyn Log> = Arc::new(connecting.await?);
-                log.settle_router().await?;
+                log.info().router.settle().await?;
                 Ok((Producer::builder(Arc::clone(&log)).absent_key(absent_key).build(), log))
             };
             // A panic would poison the shared future, and no later turn could connect.

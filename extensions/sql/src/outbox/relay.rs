@@ -52,7 +52,7 @@ use crate::database::Database;
 /// | The log refuses a record as too large, invalid or unsupported | Warns, and [holds its key](crate::Outbox#refused-records) |
 /// | The log is closed or poisoned; the pool is closed; a newer release has changed the tables incompatibly | Logs the error and returns it |
 /// | At the start, the tables are missing or the database denies access | The same |
-/// | At the start, the log [cannot choose its router](Log::settle_router) | The same |
+/// | At the start, the log [cannot choose its router](procession_core::Router::settle) | The same |
 ///
 /// A connection counts as silent after 30 s. The warning about an old snapshot names its process.
 /// Each 10,000 blocks of rows that it keeps add up to 0.5 s of delay, and a transaction that

@@ -122,7 +122,7 @@ impl<DB: Database> Task<'_, DB> {
     async fn run(&self) -> Result<(), Error> {
         let mut result = self.retry(Error::is_retryable, || self.table.check_schema()).await;
         if result.is_ok() {
-            result = self.retry(Error::is_retryable, || self.log.settle_router()).await;
+            result = self.retry(Error::is_retryable, || self.log.info().router.settle()).await;
         }
         let mut mover = Mover::new(STANDBY_INTERVAL);
         while result.is_ok() && !self.is_stopping() {

@@ -231,10 +231,6 @@ impl Log for SharedLog {
         None
     }
 
-    async fn settle_router(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn pinned(&self) -> Result<Option<Arc<dyn Log>>, Error> {
         Ok(None)
     }

@@ -31,7 +31,7 @@ impl ConsumerBuilder {
     ///
     /// [`build`](Self::build) refuses an output that is also a dead-letter, park or overflow log of this consumer, and
     /// a consumer with an inbox. A subscription by pattern does not read its own outputs. The run fails before it joins
-    /// if an output [cannot choose its router](Log::settle_router).
+    /// if an output [cannot choose its router](crate::Router::settle).
     ///
     /// # Limits
     /// - Without `exactly_once`, a source key's outputs with the same key go to Kafka, a memory log or a custom log one

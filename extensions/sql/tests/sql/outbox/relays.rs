@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Growth, Log};
+use procession_core::{BoxFuture, Error, ErrorKind, Growth, Log, Router, RouterId, SipRouter};
 use procession_memory::MemoryLog;
 use procession_testkit::hooked::{Call, Hooked};
 use tokio::runtime::Handle;
@@ -33,6 +33,23 @@ fn grown(log: &MemoryLog, is_current: bool) -> Hooked<MemoryLog> {
         })
 }
 
+/// The router of a log that cannot choose one.
+struct Undecided(ErrorKind);
+
+impl Router for Undecided {
+    fn id(&self) -> RouterId {
+        SipRouter::new(0).id()
+    }
+
+    fn route(&self, _: &[u8], _: std::num::NonZeroU32) -> u32 {
+        0
+    }
+
+    fn settle(&self) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::new(self.0, "find the partitioner"))))
+    }
+}
+
 crate::on_each_database! {
     tests {
         async fn a_relay_that_takes_over_routes_by_the_current_partition_count() {
@@ -50,8 +67,7 @@ crate::on_each_database! {
             let outbox = orders(&db.pool).await;
             commit(&outbox, &db.pool, numbered(20, 1)).await;
             for kind in [ErrorKind::Mismatch, ErrorKind::Denied] {
-                let refuse = async move || Err(Error::new(kind, "find the partitioner"));
-                let undecided = Hooked::new(log.clone()).before(Call::SettleRouter, refuse);
+                let undecided = MemoryLog::builder().router(Undecided(kind)).build().unwrap();
                 let stopped = outbox.relay(db.pool.clone(), undecided).drain().await;
                 assert_eq!(stopped.unwrap_err().kind(), kind);
             }

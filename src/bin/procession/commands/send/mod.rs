@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let mut rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
     rows.print_notes();
     let rows: Records = Box::new(rows);
-    log.settle_router().await.map_err(|error| nothing_sent(error.to_string()))?;
+    log.info().router.settle().await.map_err(|error| nothing_sent(error.to_string()))?;
     let outcome = window::send(rows, &log.producer()).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
