@@ -41,7 +41,7 @@ impl Router for Undecided {
         SipRouter::new(0).id()
     }
 
-    fn route(&self, _: &[u8], _: std::num::NonZeroU32) -> u32 {
+    fn route(&self, _: &[u8], _: NonZeroU32) -> u32 {
         0
     }
 
