@@ -52,8 +52,8 @@ use tracking::Tracking;
 ///
 /// # Ordering
 /// Records are stored in the order of the calls to [`send`](Self::send) and the other send methods,
-/// however their futures are polled. A refused record leaves no gap and does not stop later sends. If a record must not be
-/// stored without its predecessor, await each receipt before the next send.
+/// however their futures are polled. A refused record does not stop later sends, but on Kafka it fails those of its key that
+/// already wait. If a record must not be stored without its predecessor, await each receipt before the next send.
 ///
 /// # Durability
 /// A receipt states the level that the record has reached. The default is the log's own; for a file
@@ -261,7 +261,7 @@ impl Producer {
     ///
     /// # Errors
     /// The call is **not atomic**, so check every result. A refused record is returned in its
-    /// [`SendError`] and does not stop later ones, even with the same key. After a crash, the log may
+    /// [`SendError`], and later ones may still be stored, even with the same key. After a crash, the log may
     /// have only some of the records.
     ///
     /// # Cancel safety
