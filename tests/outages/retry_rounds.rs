@@ -48,6 +48,8 @@ fn healthy_keys_in_a_backlog_wait_for_no_round_of_bad_records() {
             "concurrency {concurrency}: {} done at {done_at:?}; {calls} calls",
             service.healthy
         );
+        // One at a time, the first key succeeds before any has failed.
+        assert!(concurrency > 1 || calls < BAD / 2, "a healthy key has waited for a round");
         healthy - service.healthy
     });
     assert_eq!(late, [0, 0], "healthy records that took over {bound:?}");

@@ -54,7 +54,7 @@ use self::ordering_key::{OrderingKey, OrderingRule};
 use self::plan::pool::Pool;
 use self::plan::schedule::LagCheck;
 use self::read_ahead::ReadAhead;
-use self::ready::{Passes, Ready, Work};
+use self::ready::{Ready, Successes, Work};
 use self::tenants::Tenants;
 use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
@@ -148,7 +148,7 @@ pub struct Chains {
     admissions: u64,
     /// The number of turns that were deferred, or have left records unfinished.
     setbacks: u64,
-    passes: Passes,
+    successes: Successes,
     /// The limit of isolated groups per claim.
     isolated_max: usize,
     ordering_id: u32,
@@ -214,7 +214,7 @@ impl Chains {
             finished: 0,
             admissions: 0,
             setbacks: 0,
-            passes: Passes::default(),
+            successes: Successes::new(),
             isolated_max: options.isolated_max,
             ordering_id: options.ordering_id,
             isolating: BTreeSet::new(),

@@ -223,9 +223,11 @@ impl Chains {
         }
     }
 
-    /// Lets a ready chain pass the ordinary ones.
-    #[cold]
+    /// Lets a chain pass the ordinary ones, if it is ready.
     pub(super) fn move_ahead(&mut self, chain: u32) {
+        if self.groups.get(chain).state != State::Ready {
+            return;
+        }
         match &mut self.tenants {
             None => self.ready.move_ahead(&mut self.groups, chain),
             Some(all) => all.with_ready(chain, |it| it.move_ahead(&mut self.groups, chain)),
