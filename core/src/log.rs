@@ -162,8 +162,8 @@ pub trait Log: Send + Sync {
     }
 
     /// Whether a valid record of a batch is stored only if the batch's earlier valid records with its key are. A record
-    /// is valid if it fits [`LogInfo`]. `false` by default: a key's [outputs](crate::Output) are then appended one at a
-    /// time. Must be cheap.
+    /// is valid if it fits [`LogInfo`]. `false` by default: [outputs](crate::Output), an outbox and a spool then append
+    /// one record of a key at a time. Must be cheap.
     fn appends_without_gaps(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Divides the records of `send_many` into batches.
+//! Divides the records of `send_many` and `send_prefix` into batches.
 
 use std::time::SystemTime;
 
@@ -6,12 +6,14 @@ use super::queue::Caller;
 use super::tracking::Tracking;
 use super::{Producer, SendingMany, bytes_in_flight};
 use crate::log::Batch;
-use crate::types::{OneOrMany, Partition, Record, Timestamp};
+use crate::types::{AbsentKey, OneOrMany, Partition, Record, Timestamp};
 
 /// `send_many` appends batches of at most this many bytes and records. A log can then write one while the
 /// next is prepared, and other senders wait only briefly for its lock.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 const BATCH_RECORDS_MAX: usize = 1024;
+/// `send_prefix` adds no record beyond this size.
+const PREFIX_BYTES: u64 = 4 << 20;
 
 /// The records of `send_many` that are not routed and appended yet.
 #[derive(Default)]
@@ -32,10 +34,7 @@ impl Producer {
     ) -> SendingMany {
         let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
         let bytes_max = self.shared.queue.bytes_max().min(BATCH_BYTES_MAX);
-        // In a stamped batch, a refused record would leave a gap in the numbers of the later ones.
-        let singly = self.shared.enlisted.is_some();
-        #[cfg(feature = "record")]
-        let singly = singly || self.shared.observing.get().is_some();
+        let singly = self.sends_singly();
         while let Some(record) = records.next() {
             if singly || self.is_refused(&record) {
                 self.append_batch(&mut batch, Caller::Async, &mut sending);
@@ -59,6 +58,45 @@ impl Producer {
         }
         self.append_batch(&mut batch, last, &mut sending);
         sending
+    }
+
+    /// Sends as many of the first records as the log takes in one append without a gap, and at least one. They have
+    /// one key. For the spool.
+    #[doc(hidden)]
+    pub fn send_prefix(&self, records: impl IntoIterator<Item = Record>) -> SendingMany {
+        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
+        let (log, now) = (&self.shared.log, SystemTime::now().into());
+        let record_bytes_max = log.info().record_bytes_max;
+        let singly = self.sends_singly() || !log.appends_without_gaps();
+        for record in records {
+            if batch.records.first().is_some_and(|(_, first)| first.key() != record.key()) {
+                break;
+            }
+            if singly || record.key().is_none() && self.shared.absent_key != AbsentKey::Serial {
+                sending.push_one(self.send(record));
+                break;
+            }
+            let (record, tracking) = self.track(record);
+            let record = self.prepare(record, || now);
+            // The log may store the records behind one that is too large.
+            let fits = record.size_bytes() <= record_bytes_max;
+            batch.bytes += bytes_in_flight(&record);
+            batch.records.push((Partition::new(0), record));
+            batch.tracking.push(tracking);
+            if !fits || batch.bytes >= PREFIX_BYTES {
+                break;
+            }
+        }
+        self.append_batch(&mut batch, Caller::Async, &mut sending);
+        sending
+    }
+
+    fn sends_singly(&self) -> bool {
+        // In a stamped batch, a refused record would leave a gap in the numbers of the later ones.
+        let singly = self.shared.enlisted.is_some();
+        #[cfg(feature = "record")]
+        let singly = singly || self.shared.observing.get().is_some();
+        singly
     }
 
     fn append_batch(&self, batch: &mut OpenBatch, caller: Caller, sending: &mut SendingMany) {

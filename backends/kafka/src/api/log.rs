@@ -251,6 +251,10 @@ impl Log for KafkaLog {
         Some(without_id(uuid)).filter(|former| *former != uuid)
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        true
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         self.0.partitioner.append(batch)
     }

@@ -89,6 +89,10 @@ impl Log for MatchedLog {
         self.log.former_uuid()
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        self.log.appends_without_gaps()
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         self.log.append(batch)
     }

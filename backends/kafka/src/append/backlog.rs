@@ -267,10 +267,7 @@ fn failed_predecessor<'a>(
     failed_keys: &'a HashMap<GroupKey, Failed>,
     record: &InFlightRecord,
 ) -> Option<&'a Error> {
-    if failed_keys.is_empty() {
-        return None;
-    }
-    let failed = failed_keys.get(&record.group()?)?;
+    let failed = record.group_in(failed_keys)?;
     failed.successors.contains(&record.number()).then_some(&failed.cause)
 }
 

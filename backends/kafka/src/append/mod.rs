@@ -22,6 +22,7 @@ mod routes;
 mod transaction;
 mod tuning;
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
@@ -61,6 +62,7 @@ impl Sender {
         let mut share = shares(permit, records.len());
         // Refuse them after unlocking: a waker or a released permit may call `append` again.
         let mut refused = Vec::new();
+        let mut failed_keys = HashMap::new();
         let mut state = self.shared.lock();
         let now = Instant::now();
         let queued = records.into_iter().map(|(partition, record)| {
@@ -74,7 +76,6 @@ impl Sender {
             }
             let refusal =
                 refusal(info, durability, stamp.is_some(), partition, &record, compressed);
-            let has_moved = refusal.is_none() && state.routes.must_wait(info, partition, &record);
             let in_flight = InFlightRecord::new(
                 state.backlog.number(),
                 now,
@@ -83,12 +84,23 @@ impl Sender {
                 encode_timestamp(record),
                 share(),
             );
-            let refusal = refusal.or_else(|| {
-                self.start(&mut state).err().map(|code| in_flight.delivery_error(code, None))
-            });
+            let refusal = refusal
+                .or_else(|| Some(in_flight.follows_failure(in_flight.group_in(&failed_keys)?)))
+                .or_else(|| {
+                    self.start(&mut state).err().map(|code| in_flight.delivery_error(code, None))
+                });
             if let Some(error) = refusal {
+                // On every log, a record above `record_bytes_max` stops no other.
+                if let Some(group) =
+                    in_flight.group().filter(|_| error.kind() != ErrorKind::TooLarge)
+                {
+                    failed_keys.entry(group).or_insert_with(|| error.clone());
+                }
                 refused.push((Arc::clone(&in_flight), Ending::Refused(error)));
-            } else if let Some(due) = state.backlog.push(Arc::clone(&in_flight), has_moved) {
+                return in_flight;
+            }
+            let has_moved = in_flight.inspect(|it| state.routes.must_wait(info, partition, it));
+            if let Some(due) = state.backlog.push(Arc::clone(&in_flight), has_moved == Some(true)) {
                 state.wake_by(due);
             }
             in_flight

@@ -1,5 +1,6 @@
 //! An unacknowledged record, and the future that resolves to its outcome.
 
+use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
@@ -97,12 +98,16 @@ impl InFlightRecord {
         self.partition
     }
 
-    /// The key within which it is ordered, if any.
+    /// The key within which it is ordered. Records without a key share the empty one, unless a producer spreads them.
     pub(super) fn group(&self) -> Option<GroupKey> {
-        let group = |record: &Record| {
-            record.key().cloned().or_else(|| record.is_serial().then(|| GroupKey::from("")))
-        };
-        self.inspect(group).flatten()
+        let State::Pending { record, permit, .. } = &*lock(&self.state) else { return None };
+        let is_ordered = record.is_serial() || permit.is_none();
+        record.key().cloned().or_else(|| is_ordered.then(|| GroupKey::from("")))
+    }
+
+    /// The entry of its group.
+    pub(super) fn group_in<'a, T>(&self, groups: &'a HashMap<GroupKey, T>) -> Option<&'a T> {
+        if groups.is_empty() { None } else { groups.get(&self.group()?) }
     }
 
     /// Interprets the last delivery report that the record gets.

@@ -1,6 +1,7 @@
 //! The public handle of a spool.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use procession_core::{
     AbsentKey, BoxFuture, ConsumerBuilder, Error, Failure, Log, Policy, Producer, Record, Retry,
@@ -12,6 +13,9 @@ use super::intake::{Holds, Intake};
 use super::storage::Storage;
 use super::target::Target;
 use crate::event_id::{EventIds, with_event_id};
+
+/// The most records of one key that the forwarder sends together.
+const TURN_RECORDS_MAX: u32 = 4096;
 
 /// Stores records on the local disk, and forwards them to a target log whenever it is reachable. Cheap to clone.
 ///
@@ -31,10 +35,10 @@ use crate::event_id::{EventIds, with_event_id};
 /// ```
 ///
 /// # Ordering
-/// Every record passes through the spool, also while the target is up, and each key has one record in flight. A
-/// record therefore reaches the target only after its predecessor is acknowledged. One key forwards at most one record
-/// per round trip; different keys run concurrently. There is no order between two spools, or relative to another
-/// producer of the target.
+/// Every record passes through the spool, also while the target is up, and is stored there only if its predecessor is.
+/// A key forwards up to 4,096 records per round trip, or one if the target may
+/// [leave gaps](procession_core::Log::appends_without_gaps). Different keys run concurrently. There is no order between
+/// two spools, or relative to another producer of the target.
 ///
 /// # Durability
 /// Forwarding is at least once. After a crash or an unknown outcome, records are sent again with the same key,
@@ -143,6 +147,7 @@ impl Spool {
     pub fn subscribe(&self) -> ConsumerBuilder {
         (self.0.log.subscribe(Self::SUBSCRIPTION))
             .absent_key(self.0.absent_key)
+            .batch(TURN_RECORDS_MAX, Duration::ZERO)
             // This also lifts the limit on crashes, so that kills during an outage park no record.
             .retry(Retry::exponential().attempts(u32::MAX))
             .on_exhausted(Policy::park(self.0.parked.clone()))

@@ -3,15 +3,20 @@
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::Shared;
 use procession_core::{
-    AbsentKey, BoxFuture, Class, Error, ErrorKind, Failure, Log, Producer, Record, Turn,
+    AbsentKey, BoxFuture, Class, Error, ErrorKind, Failure, Log, Producer, Record, SendError,
+    Stored, Turn,
 };
 
 use super::gate::Gate;
 use crate::sync::lock;
+
+/// A turn starts no append after this time, so that it stays short with a target that takes single records.
+const TURN_TIME: Duration = Duration::from_secs(1);
 
 type Connecting = BoxFuture<'static, Result<(Producer, Arc<dyn Log>), Error>>;
 
@@ -37,8 +42,11 @@ impl Target {
             let attempt = async move {
                 let connecting = connect().into_future();
                 let log: Arc<dyn Log> = Arc::new(connecting.await?);
-                log.info().router.settle().await?;
-                Ok((Producer::builder(Arc::clone(&log)).absent_key(absent_key).build(), log))
+                let info = log.info();
+                info.router.settle().await?;
+                // The log's default for receipts may be lower, and the spool deletes its copy on these receipts.
+                let producer = Producer::builder(Arc::clone(&log)).durability(info.delivers);
+                Ok((producer.absent_key(absent_key).build(), log))
             };
             // A panic would poison the shared future, and no later turn could connect.
             let panicked = |_| {
@@ -60,29 +68,40 @@ impl Target {
     }
 
     pub(super) async fn forward(&self, turn: &Turn) -> Result<(), Failure> {
-        // One at a time: if two were in flight, the target could refuse the first and store the second.
-        for (done, stored) in (0..).zip(turn.records()) {
-            let mut result = self.send(stored.original(), false).await;
-            // Kafka refuses a whole batch for one invalid record. Resend each refused one alone, so that
+        let (records, started, mut done) = (turn.records(), Instant::now(), 0);
+        while done < records.len() {
+            if done > 0 && started.elapsed() >= TURN_TIME {
+                return Err(Failure::partly_done(done as u32));
+            }
+            let mut result = self.send(&records[done..], false, &mut done).await;
+            // A log may refuse a whole batch for one invalid record. Resend each refused one alone, so that
             // the keys of the valid ones are not parked.
             if result.as_ref().is_err_and(|failure| failure.class() == Class::Permanent) {
-                result = self.send(stored.original(), true).await;
+                result = self.send(&records[done..=done], true, &mut done).await;
             }
-            result.map_err(|failure| failure.after_first(done))?;
+            result.map_err(|failure| failure.after_first(done as u32))?;
         }
         Ok(())
     }
 
-    async fn send(&self, record: Record, alone: bool) -> Result<(), Failure> {
+    /// Appends the first of `records`, and adds to `done` how many are stored before any failure.
+    async fn send(&self, records: &[Stored], alone: bool, done: &mut usize) -> Result<(), Failure> {
         let connection =
             lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
         let (producer, log) = connection.clone().await.map_err(|error| {
             self.disconnect(&connection);
             Failure::unavailable(error)
         })?;
-        let gate = self.gate(&*log, &record);
+        let gate = self.gate(&*log, &records[0].original());
         let _inside = gate.enter(alone).await;
-        let Err(error) = producer.send(record).await else { return Ok(()) };
+        for result in producer.send_prefix(records.iter().map(Stored::original)).await {
+            result.map(drop).or_else(|error| self.classify(error, &connection))?;
+            *done += 1;
+        }
+        Ok(())
+    }
+
+    fn classify(&self, error: SendError, connection: &Shared<Connecting>) -> Result<(), Failure> {
         let (refused, error) = error.into_parts();
         match error.kind() {
             // Stored, at an unknown offset.
@@ -99,7 +118,7 @@ impl Target {
             kind => {
                 // A closed or poisoned log stays unusable, and a new one may have new credentials.
                 if !error.is_retryable() && kind != ErrorKind::Unknown {
-                    self.disconnect(&connection);
+                    self.disconnect(connection);
                 }
                 Err(Failure::unavailable(error))
             }

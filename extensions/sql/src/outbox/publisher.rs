@@ -59,8 +59,8 @@ impl Publisher {
         probes_max: usize,
         context: &impl Context,
     ) -> Published {
-        let mut done = 0;
-        if self.log.info().absorbs && self.gains_from_numbers(records) {
+        let (info, mut done) = (self.log.info(), 0);
+        if info.absorbs && self.gains_from_numbers(records) {
             done = self.append_numbered(records, context).await;
         }
         let mut published = Published { stored: (0..done).collect(), ..Published::default() };
@@ -68,20 +68,24 @@ impl Publisher {
         let mut schedule = Schedule::new(rest.iter().map(Record::key), |key| {
             self.suspects.remove(key.filter(|_| !self.suspects.is_empty())?)
         });
-        while context.may_send()
-            && let Some(batch) = (started.elapsed() < PAGE_TIME)
-                .then(|| schedule.next_batch())
-                .flatten()
-                .or_else(|| probes.next().and_then(|_| schedule.next_suspects()))
-        {
+        // Only the first batch: if the log refuses it for one record, it would refuse the next for the same.
+        let mut extends = self.log.appends_without_gaps();
+        while context.may_send() {
+            let mut batch =
+                (started.elapsed() < PAGE_TIME).then(|| schedule.next_batch()).flatten();
+            if let (true, Some(batch)) = (std::mem::take(&mut extends), &mut batch) {
+                schedule.extend(batch, |index| rest[index].size_bytes() <= info.record_bytes_max);
+            }
+            let probe = || probes.next().and_then(|_| schedule.next_suspects());
+            let Some(batch) = batch.or_else(probe) else { break };
             let sent = self.batch(batch.iter().map(|&index| &rest[index]));
             let mut suspects = Vec::new();
             for (&index, outcome) in batch.iter().zip(self.append(sent, context).await) {
+                if !schedule.on_outcome(index, matches!(outcome, Outcome::Stored(_))) {
+                    continue;
+                }
                 match outcome {
-                    Outcome::Stored(_) => {
-                        schedule.on_stored(index);
-                        published.stored.push(done + index);
-                    }
+                    Outcome::Stored(_) => published.stored.push(done + index),
                     Outcome::Refused(_, error) if is_about_the_record(&error) => {
                         match batch.len() {
                             1 => published.refused.push((done + index, error)),

@@ -27,9 +27,9 @@ use crate::database::Database;
 /// lost its lease: it may repeat records, but a record's first appearance is in order. The exception is a record that
 /// an operator has discarded while such a relay still had it in flight.
 ///
-/// A file log takes all records of a key at once. On Kafka one record per key is in flight, so a single key is limited
-/// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate. A key
-/// that has 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys.
+/// The file, PostgreSQL and Kafka logs take a whole page at once. A log that may
+/// [leave gaps](procession_core::Log::appends_without_gaps) gets one record per key and round trip. There, a key that has
+/// 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys.
 ///
 /// # Timers
 /// Before each page, the relay moves the [timers](crate::Timers) and [scheduled records](crate::Outbox::enqueue_at) that

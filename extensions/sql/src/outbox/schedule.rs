@@ -4,13 +4,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
 /// Hands out a page's records by index, each only after the previous record of its key is stored. A log may refuse one
-/// record in flight and store the next, so a batch has at most one record per key.
+/// record in flight and store the next, so a batch has at most one record per key unless it is [extended](Self::extend).
 pub(super) struct Schedule {
     /// For each record, the next one with its key.
     successors: Vec<Option<usize>>,
+    places: Vec<Place>,
     ready: Vec<usize>,
     /// Refused records that are sent again in smaller batches, the last one first.
     suspects: Vec<Vec<usize>>,
+}
+
+/// Where a record is among those of its key in the batch in flight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// Also if it is not in flight.
+    First,
+    Behind,
+    BehindFailure,
 }
 
 impl Schedule {
@@ -31,13 +41,31 @@ impl Schedule {
                 ready.push(index);
             }
         }
-        Self { successors, ready, suspects: suspects.into_values().collect() }
+        let places = vec![Place::First; successors.len()];
+        Self { successors, places, ready, suspects: suspects.into_values().collect() }
     }
 
     /// The next batch without suspects. The key of a record that is reported neither as stored nor as suspect gets no
     /// further batch.
     pub(super) fn next_batch(&mut self) -> Option<Vec<usize>> {
         Some(std::mem::take(&mut self.ready)).filter(|it| !it.is_empty())
+    }
+
+    /// Adds the successor of each record that `may_be_followed`, and so on.
+    pub(super) fn extend(
+        &mut self,
+        batch: &mut Vec<usize>,
+        may_be_followed: impl Fn(usize) -> bool,
+    ) {
+        let mut position = 0;
+        while let Some(&index) = batch.get(position) {
+            if let Some(next) = self.successors[index].filter(|_| may_be_followed(index)) {
+                self.places[next] = Place::Behind;
+                batch.push(next);
+            }
+            position += 1;
+        }
+        batch.sort_unstable();
     }
 
     pub(super) fn next_suspects(&mut self) -> Option<Vec<usize>> {
@@ -49,11 +77,22 @@ impl Schedule {
         self.suspects
     }
 
-    pub(super) fn on_stored(&mut self, index: usize) {
-        self.ready.extend(self.successors[index]);
+    /// Takes each record of a batch in order. Returns whether its outcome counts: behind a failure of its key, a record
+    /// must be sent again whatever the log says.
+    pub(super) fn on_outcome(&mut self, index: usize, is_stored: bool) -> bool {
+        let counts =
+            std::mem::replace(&mut self.places[index], Place::First) != Place::BehindFailure;
+        if let Some(next) = self.successors[index] {
+            match (self.places[next], counts && is_stored) {
+                (Place::First, true) => self.ready.push(next),
+                (Place::Behind, false) => self.places[next] = Place::BehindFailure,
+                _ => {}
+            }
+        }
+        counts
     }
 
-    /// Bisects the refused records of a batch. Kafka rejects a whole batch for one invalid record.
+    /// Bisects the refused records of a batch. A log may reject a whole batch for one invalid record.
     pub(super) fn on_suspects(&mut self, mut refused: Vec<usize>) {
         let second = refused.split_off(refused.len() / 2);
         self.suspects.extend([second, refused].into_iter().filter(|half| !half.is_empty()));
@@ -68,12 +107,27 @@ mod tests {
     fn a_key_continues_only_after_its_record_is_stored() {
         let mut schedule = Schedule::new(b"abaab".iter(), |_| None);
         assert_eq!(schedule.next_batch(), Some(vec![0, 1]));
-        schedule.on_stored(0);
+        schedule.on_outcome(0, true);
         assert_eq!(schedule.next_batch(), Some(vec![2]));
-        schedule.on_stored(2);
+        schedule.on_outcome(2, true);
         assert_eq!(schedule.next_batch(), Some(vec![3]));
-        schedule.on_stored(3);
+        schedule.on_outcome(3, true);
         assert_eq!(schedule.next_batch(), None);
+    }
+
+    #[test]
+    fn in_an_extended_batch_only_the_first_failure_of_a_key_counts() {
+        let mut schedule = Schedule::new(b"abaabab".iter(), |_| None);
+        let mut batch = schedule.next_batch().unwrap();
+        schedule.extend(&mut batch, |index| index != 4);
+        assert_eq!(batch, [0, 1, 2, 3, 4, 5]);
+        let counts: Vec<_> =
+            batch.iter().map(|&index| schedule.on_outcome(index, index != 2)).collect();
+        assert_eq!(counts, [true, true, true, false, true, false]);
+        assert_eq!(schedule.next_batch(), Some(vec![6]));
+        schedule.on_outcome(2, true);
+        assert_eq!(schedule.next_batch(), Some(vec![3]));
+        assert!(schedule.on_outcome(3, true));
     }
 
     #[test]
@@ -82,7 +136,7 @@ mod tests {
         let all = schedule.next_batch().unwrap();
         schedule.on_suspects(all);
         assert_eq!(schedule.next_suspects(), Some(vec![0]));
-        schedule.on_stored(0);
+        schedule.on_outcome(0, true);
         assert_eq!(schedule.next_suspects(), Some(vec![1, 2]));
         schedule.on_suspects(vec![2]);
         assert_eq!(schedule.next_suspects(), Some(vec![2]));

@@ -208,7 +208,8 @@ impl<DB: Database> Task<'_, DB> {
                 Some(page) => page,
                 None => queue::page(&self.table, MAIN, 1, &[]).await?,
             };
-            let (at, is_paced) = ((term.epoch, term.released_upto), !self.log.info().absorbs);
+            let is_paced = !self.log.info().absorbs && !self.log.appends_without_gaps();
+            let at = (term.epoch, term.released_upto);
             let round =
                 Round::plan(&self.table, at, page, is_paced, term.publisher.suspects()).await?;
             term.released_upto = round.released_upto;

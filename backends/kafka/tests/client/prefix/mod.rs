@@ -1,6 +1,7 @@
 //! A record is stored only if the earlier ones of its key are, and a failed key does not stop the others.
 
 mod long;
+mod pages;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Backlogs of several pages. Like Kafka, these logs take one record of a key at a time.
+//! Backlogs of several pages. These logs take one record of a key at a time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

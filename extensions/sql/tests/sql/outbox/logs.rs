@@ -22,33 +22,55 @@ pub(crate) enum Fault {
 
 type Script = dyn Fn(&Record, &[Record]) -> Fault + Send + Sync;
 
-/// Asks a script about each record and its batch. Like Kafka, it stores the records after one that failed.
+/// Asks a script about each record and its batch. It stores the records after one that failed.
 #[derive(Clone)]
-pub(crate) struct FaultyLog(MemoryLog, Arc<Script>);
+pub(crate) struct FaultyLog {
+    log: MemoryLog,
+    script: Arc<Script>,
+    leaves_gaps: bool,
+}
 
 impl FaultyLog {
     pub(crate) fn new(
         log: &MemoryLog,
         script: impl Fn(&Record, &[Record]) -> Fault + Send + Sync + 'static,
     ) -> Self {
-        Self(log.clone(), Arc::new(script))
+        Self { log: log.clone(), script: Arc::new(script), leaves_gaps: true }
+    }
+
+    /// Like Kafka, it refuses the records behind a scripted fault of their key.
+    pub(crate) fn without_gaps(self) -> Self {
+        Self { leaves_gaps: false, ..self }
     }
 }
 
 #[async_trait]
 impl Log for FaultyLog {
     fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
+        self.log.info()
+    }
+
+    fn appends_without_gaps(&self) -> bool {
+        !self.leaves_gaps
     }
 
     fn append(&self, batch: Batch) -> Appending {
+        let mut failed_keys = Vec::new();
         let (partitions, records): (Vec<_>, Vec<_>) = batch.records.into_iter().unzip();
         let outcomes = partitions.into_iter().zip(&records).map(|(partition, record)| {
             let store = || {
-                let outcomes = self.0.append(Batch::one(partition, record.clone())).now_or_never();
+                let outcomes =
+                    self.log.append(Batch::one(partition, record.clone())).now_or_never();
                 outcomes.unwrap().into_iter().next().unwrap()
             };
-            match self.1(record, &records) {
+            let fault = match failed_keys.contains(&record.key()) {
+                true => Fault::Refuse(ErrorKind::Unavailable),
+                false => (self.script)(record, &records),
+            };
+            if !self.leaves_gaps && !matches!(fault, Fault::None) {
+                failed_keys.push(record.key());
+            }
+            match fault {
                 Fault::None => store(),
                 Fault::Refuse(kind) => Outcome::Refused(record.clone(), Error::new(kind, "append")),
                 Fault::Unknown { stored } => {
@@ -61,15 +83,15 @@ impl Log for FaultyLog {
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
+        self.log.read(wants, max).await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
+        self.log.ends(at).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
+        self.log.changed(seen).await
     }
 }
 

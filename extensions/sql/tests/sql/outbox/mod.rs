@@ -8,6 +8,7 @@ mod holds;
 mod hot_keys;
 pub(crate) mod logs;
 mod numbers;
+mod pages;
 mod relays;
 mod schemas;
 mod several;
