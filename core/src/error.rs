@@ -124,6 +124,19 @@ struct Inner {
     offset: Option<Offset>,
     path: Option<PathBuf>,
     source: Option<Arc<BoxError>>,
+    is_of_record: bool,
+}
+
+/// What the refusal of a record is due to.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blame {
+    /// Set the record aside.
+    Record,
+    /// Send it again alone, because a log may refuse a whole batch for one record.
+    Batch,
+    /// An outage, a full disk, a missing permission, or the failure of an earlier record.
+    Other,
 }
 
 impl Error {
@@ -140,6 +153,7 @@ impl Error {
             offset: None,
             path: None,
             source: None,
+            is_of_record: false,
         }))
     }
 
@@ -215,6 +229,25 @@ impl Error {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self.kind(), ErrorKind::Full | ErrorKind::Timeout | ErrorKind::Unavailable)
+    }
+
+    /// Says of a refusal that no other record of the batch has caused it. For backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_record(self) -> Self {
+        self.edit(|e| e.is_of_record = true)
+    }
+
+    /// Interprets the error of a refused record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blame(&self, was_sent_alone: bool) -> Blame {
+        use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
+        match (self.kind(), was_sent_alone || self.0.is_of_record) {
+            (TooLarge | Corrupt | Config | Unsupported, true) => Blame::Record,
+            (TooLarge | Corrupt | Config | Unsupported, false) => Blame::Batch,
+            _ => Blame::Other,
+        }
     }
 
     /// Whether an idempotent request, such as a commit, may succeed if it is repeated. Unlike

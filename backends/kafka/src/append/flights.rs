@@ -24,6 +24,8 @@ pub(super) struct Flight {
     /// A batch has failed meanwhile, after which librdkafka starts a new producer epoch. The broker does not recognize
     /// a retry in that epoch as a repeat.
     pub(super) spans_epochs: bool,
+    /// The broker has said which records are invalid.
+    pub(super) names_culprits: bool,
     unreported: usize,
 }
 
@@ -46,6 +48,7 @@ impl Flights {
                 reports: Vec::with_capacity(records.len()),
                 deadline,
                 spans_epochs: false,
+                names_culprits: false,
                 unreported: 0,
             };
             let mut failed_keys = HashSet::new();
@@ -120,6 +123,7 @@ impl Flights {
             unreachable!("a batch is kept until all its records are reported");
         };
         flight.unreported -= 1;
+        flight.names_culprits |= report == BYSTANDER;
         flight.reports.push((record, report));
     }
 }

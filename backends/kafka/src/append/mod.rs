@@ -96,7 +96,7 @@ impl Sender {
                 {
                     failed_keys.entry(group).or_insert_with(|| error.clone());
                 }
-                refused.push((Arc::clone(&in_flight), Ending::Refused(error)));
+                refused.push((Arc::clone(&in_flight), Ending::Refused(error.of_record())));
                 return in_flight;
             }
             let has_moved = in_flight.inspect(|it| state.routes.must_wait(info, partition, it));

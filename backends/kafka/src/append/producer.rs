@@ -273,7 +273,8 @@ impl SharedProducer {
     /// Decides for each record of the ended batches whether it has its outcome or is sent again.
     fn settle_ended(&self, session: &mut Session, state: &mut State, ended: &mut Vec<Ended>) {
         for flight in session.flights.take_ended() {
-            let Flight { partition, mut reports, deadline, spans_epochs, .. } = flight;
+            let Flight { partition, mut reports, deadline, spans_epochs, names_culprits, .. } =
+                flight;
             reports.sort_by_key(|(record, _)| record.number());
             let may_be_repeated = spans_epochs
                 && reports.first().is_some_and(|(first, _)| session.client.may_have_resent(first));
@@ -281,6 +282,7 @@ impl SharedProducer {
             retuned.into_iter().for_each(|tuning| state.tune(tuning));
             // Without a culprit, the same batch would be refused for ever.
             let has_culprit = reports.iter().any(|(_, report)| *report != BYSTANDER);
+            let is_exact = names_culprits || reports.len() == 1;
             let mut returned = Vec::new();
             let mut was_purged = false;
             for (record, report) in reports {
@@ -304,7 +306,10 @@ impl SharedProducer {
                         returned.push(record);
                         continue;
                     }
-                    failure => record.ending(failure, session.client.fatal().as_ref()),
+                    failure => match record.ending(failure, session.client.fatal().as_ref()) {
+                        Ending::Refused(error) if is_exact => Ending::Refused(error.of_record()),
+                        ending => ending,
+                    },
                 };
                 if let Ending::Refused(cause) | Ending::Unknown(cause) = &ending {
                     state.backlog.fail_successors(&record, cause);

@@ -7,7 +7,7 @@ use crate::consumer::state::{Snapshot, Unsent};
 use crate::log::{Batch, Outcome};
 use crate::sync::{Mutex, lock};
 use crate::types::{Claim, Partition};
-use crate::{Error, ErrorKind};
+use crate::{Blame, Error};
 
 /// The size of one append. A larger one could fill the log's queue, which would refuse records from its middle.
 const RECORDS_MAX: usize = 4096;
@@ -48,7 +48,7 @@ pub(super) async fn send(
     for log in 0..engine.config.output_logs.len() {
         *lock(appending) = Some(log);
         append(engine, log, RECORDS_MAX, unsent, &mut sent).await;
-        // A log may refuse a whole batch for one record, so only the refusal of a single record counts.
+        // A log may refuse a whole batch for one record, without saying which.
         append(engine, log, 1, unsent, &mut sent).await;
         for sent in &mut sent {
             sent.last_suspect = None;
@@ -121,20 +121,22 @@ async fn append(
         let batch = Batch { durability: Some(target.info().delivers), ..Batch::many(records) };
         let outcomes = target.append(batch).await;
         // The neighbours of a refused record may get any error, and would get it again with every retry.
+        let blame = |error: &Error| error.blame(count == 1);
         let has_refusal = outcomes
             .iter()
-            .any(|it| matches!(it, Outcome::Refused(_, error) if is_about_the_record(error)));
+            .any(|it| matches!(it, Outcome::Refused(_, error) if blame(error) != Blame::Other));
         for ((claim, position, emitted), outcome) in rest.drain(..count).zip(outcomes) {
             let (sent, lane) = (&mut sent[claim], (claim, emitted.partition));
             match outcome {
                 Outcome::Stored(_) => sent.stored[position] = !broken.contains(&lane),
-                Outcome::Refused(_, error) if is_about_the_record(&error) && count == 1 => {
+                Outcome::Refused(..) if sent.withheld.contains(&position) => {}
+                Outcome::Refused(_, error) if blame(&error) == Blame::Record => {
                     let claim = unsent[claim].claim;
                     sent.withheld.insert(position);
                     sent.withheld.extend(engine.locked(|it| it.output_successors(claim, position)));
                     sent.refused.push((position, error));
                 }
-                Outcome::Refused(_, error) if is_about_the_record(&error) => {
+                Outcome::Refused(_, error) if blame(&error) == Blame::Batch => {
                     broken.insert(lane);
                     sent.last_suspect = sent.last_suspect.max(Some(position));
                 }
@@ -147,9 +149,4 @@ async fn append(
             }
         }
     }
-}
-
-fn is_about_the_record(error: &Error) -> bool {
-    use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
-    matches!(error.kind(), TooLarge | Corrupt | Config | Unsupported)
 }

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::Shared;
 use procession_core::{
-    AbsentKey, BoxFuture, Class, Error, ErrorKind, Failure, Log, Producer, Record, SendError,
-    Stored, Turn,
+    AbsentKey, Blame, BoxFuture, Error, ErrorKind, Failure, Log, Producer, Record, Stored, Turn,
 };
 
 use super::gate::Gate;
@@ -68,61 +67,57 @@ impl Target {
     }
 
     pub(super) async fn forward(&self, turn: &Turn) -> Result<(), Failure> {
-        let (records, started, mut done) = (turn.records(), Instant::now(), 0);
+        let (records, started) = (turn.records(), Instant::now());
+        let (mut done, mut is_suspect) = (0, false);
         while done < records.len() {
             if done > 0 && started.elapsed() >= TURN_TIME {
                 return Err(Failure::partly_done(done as u32));
             }
-            let mut result = self.send(&records[done..], false, &mut done).await;
-            // A log may refuse a whole batch for one invalid record. Resend each refused one alone, so that
-            // the keys of the valid ones are not parked.
-            if result.as_ref().is_err_and(|failure| failure.class() == Class::Permanent) {
-                result = self.send(&records[done..=done], true, &mut done).await;
-            }
-            result.map_err(|failure| failure.after_first(done as u32))?;
+            let (stored, result) = self.send(&records[done..], is_suspect).await;
+            done += stored;
+            // A suspect is sent again alone, so that the keys of the valid records of its batch are not parked.
+            is_suspect = match result {
+                Ok(()) => false,
+                Err((Blame::Batch, _)) => true,
+                Err((Blame::Record, error)) => {
+                    return Err(Failure::permanent(error).after_first(done as u32));
+                }
+                Err((Blame::Other, error)) => {
+                    return Err(Failure::unavailable(error).after_first(done as u32));
+                }
+            };
         }
         Ok(())
     }
 
-    /// Appends the first of `records`, and adds to `done` how many are stored before any failure.
-    async fn send(&self, records: &[Stored], alone: bool, done: &mut usize) -> Result<(), Failure> {
+    /// Makes one append of the first of `records`. Returns how many are stored, and the first failure.
+    async fn send(&self, records: &[Stored], alone: bool) -> (usize, Result<(), (Blame, Error)>) {
         let connection =
             lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
-        let (producer, log) = connection.clone().await.map_err(|error| {
-            self.disconnect(&connection);
-            Failure::unavailable(error)
-        })?;
+        let (producer, log) = match connection.clone().await {
+            Ok(connected) => connected,
+            Err(error) => {
+                self.disconnect(&connection);
+                return (0, Err((Blame::Other, error)));
+            }
+        };
         let gate = self.gate(&*log, &records[0].original());
         let _inside = gate.enter(alone).await;
-        for result in producer.send_prefix(records.iter().map(Stored::original)).await {
-            result.map(drop).or_else(|error| self.classify(error, &connection))?;
-            *done += 1;
-        }
-        Ok(())
-    }
-
-    fn classify(&self, error: SendError, connection: &Shared<Connecting>) -> Result<(), Failure> {
+        let records = if alone { &records[..1] } else { records };
+        let results = producer.send_prefix(records.iter().map(Stored::original)).await;
+        let count = results.len();
+        // `Repeated` means stored, at an unknown offset.
+        let failure = results.into_iter().enumerate().find_map(|(index, result)| {
+            Some((index, result.err().filter(|error| error.kind() != ErrorKind::Repeated)?))
+        });
+        let Some((stored, error)) = failure else { return (count, Ok(())) };
         let (refused, error) = error.into_parts();
-        match error.kind() {
-            // Stored, at an unknown offset.
-            ErrorKind::Repeated => Ok(()),
-            // A log refuses with these only for a fault of the record, or of another in its batch.
-            ErrorKind::TooLarge
-            | ErrorKind::Unsupported
-            | ErrorKind::Corrupt
-            | ErrorKind::Config
-                if refused.is_some() =>
-            {
-                Err(Failure::permanent(error))
-            }
-            kind => {
-                // A closed or poisoned log stays unusable, and a new one may have new credentials.
-                if !error.is_retryable() && kind != ErrorKind::Unknown {
-                    self.disconnect(connection);
-                }
-                Err(Failure::unavailable(error))
-            }
+        let blame = refused.map_or(Blame::Other, |_| error.blame(alone));
+        // A closed or poisoned log stays unusable, and a new one may have new credentials.
+        if blame == Blame::Other && !error.is_retryable() && error.kind() != ErrorKind::Unknown {
+            self.disconnect(&connection);
         }
+        (stored, Err((blame, error)))
     }
 
     fn gate(&self, log: &dyn Log, record: &Record) -> Arc<Gate> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use procession_core::{
-    Batch, Error, ErrorKind, GroupKey, Log, OneOrMany, Outcome, Partition, Record, Stamp,
+    Batch, Blame, Error, ErrorKind, GroupKey, Log, OneOrMany, Outcome, Partition, Record, Stamp,
 };
 
 use super::schedule::Schedule;
@@ -26,7 +26,7 @@ pub(super) trait Context: Sync {
 #[derive(Default)]
 pub(super) struct Published {
     pub(super) stored: Vec<usize>,
-    /// The log refused each of these, when it was sent alone, for a reason that lies in the record.
+    /// The log refused each of these for a reason that lies in the record.
     pub(super) refused: Vec<(usize, Error)>,
     /// The last other failure or unknown outcome.
     pub(super) failure: Option<Error>,
@@ -86,15 +86,12 @@ impl Publisher {
                 }
                 match outcome {
                     Outcome::Stored(_) => published.stored.push(done + index),
-                    Outcome::Refused(_, error) if is_about_the_record(&error) => {
-                        match batch.len() {
-                            1 => published.refused.push((done + index, error)),
-                            _ => suspects.push(index),
-                        }
-                    }
-                    Outcome::Refused(_, error) | Outcome::Unknown(error) => {
-                        published.failure = Some(error);
-                    }
+                    Outcome::Refused(_, error) => match error.blame(batch.len() == 1) {
+                        Blame::Record => published.refused.push((done + index, error)),
+                        Blame::Batch => suspects.push(index),
+                        Blame::Other => published.failure = Some(error),
+                    },
+                    Outcome::Unknown(error) => published.failure = Some(error),
                     _ => published.failure = Some(self.error(ErrorKind::Unknown)),
                 }
             }
@@ -161,12 +158,4 @@ impl Publisher {
     fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("append to log \"{}\"", self.log.info().name))
     }
-}
-
-/// Other refusals, such as a full disk, a quota or a missing permission, apply to every record and must not hold keys.
-fn is_about_the_record(error: &Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::TooLarge | ErrorKind::Corrupt | ErrorKind::Config | ErrorKind::Unsupported
-    )
 }

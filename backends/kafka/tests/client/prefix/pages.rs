@@ -1,7 +1,9 @@
 //! Outputs and the spool send the records of one key together, and a refusal leaves no gap.
 
+use std::collections::HashSet;
 use std::future::ready;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use futures::executor::block_on;
 use procession_core::{ErrorKind, Letters, Output, Policy, Producer, Record, Retry, Turn};
@@ -22,8 +24,7 @@ fn of_one_key(count: usize) -> impl Iterator<Item = Record> {
     numbers(0..count).into_iter().map(|payload| Record::new("a", payload))
 }
 
-/// Returns the number of parked records.
-fn emit(records: impl Iterator<Item = Record>, keeps_key: bool, target: &KafkaLog) -> u64 {
+fn emit(records: Vec<Record>, keeps_key: bool, target: &KafkaLog) -> u64 {
     let (source, parked) = (MemoryLog::new(1), MemoryLog::new(1));
     assert!(Producer::new(source.clone()).send_many_blocking(records).iter().all(Result::is_ok));
     let output = Output::new(target.clone());
@@ -40,11 +41,11 @@ fn emit(records: impl Iterator<Item = Record>, keeps_key: bool, target: &KafkaLo
     count_letters(&Letters::new(parked))
 }
 
-/// Returns the number of parked records.
-fn spool(records: impl Iterator<Item = Record>, target: &KafkaLog) -> u64 {
+fn spool(records: Vec<Record>, target: &KafkaLog) -> u64 {
     let folder = tempfile::tempdir().unwrap();
     let spool = Spool::open(folder.path()).open_blocking().unwrap();
-    block_on(futures::future::try_join_all(records.map(|record| spool.send(record)))).unwrap();
+    block_on(futures::future::try_join_all(records.into_iter().map(|record| spool.send(record))))
+        .unwrap();
     let target = target.clone();
     let handler = spool.handler(move || ready(Ok(target.clone())));
     block_on(spool.subscribe().until_end().run(handler)).unwrap();
@@ -55,16 +56,18 @@ fn count_letters(letters: &Letters) -> u64 {
     block_on(letters.list()).unwrap().iter().map(|group| group.letters).sum()
 }
 
-/// Calls `test` with each way to forward records.
-fn each_sender(test: impl Fn(&str, &dyn Fn(Vec<Record>, &KafkaLog) -> u64)) {
-    test("outputs", &|records, target| emit(records.into_iter(), true, target));
-    test("outputs without a key", &|records, target| emit(records.into_iter(), false, target));
-    test("spool", &|records, target| spool(records.into_iter(), target));
-}
+/// Forwards records to a log, and returns how many are parked.
+type Sender = fn(Vec<Record>, &KafkaLog) -> u64;
+
+const SENDERS: [(&str, Sender); 3] = [
+    ("outputs", |records, target| emit(records, true, target)),
+    ("outputs without a key", |records, target| emit(records, false, target)),
+    ("spool", spool),
+];
 
 #[test]
 fn the_records_of_one_key_share_their_requests() {
-    each_sender(|name, forward| {
+    for (name, forward) in SENDERS {
         let cluster = Cluster::new(1);
         cluster.create("topic", 1);
         let (brokers, requests) = counting(&cluster.brokers(), Api::Produce);
@@ -73,7 +76,7 @@ fn the_records_of_one_key_share_their_requests() {
         let requests = requests.load(Ordering::SeqCst);
         assert!(requests <= 50, "{name}: {requests}");
         assert_eq!(payloads(&log, P0), numbers(0..5000), "{name}");
-    });
+    }
 }
 
 #[test]
@@ -82,17 +85,42 @@ fn nothing_of_its_key_follows_a_refused_record() {
     let spoilers: [fn(Record) -> Record; 2] =
         [with_bad_time, |record| record.with_header("zero\0", "")];
     for spoil in spoilers {
-        each_sender(|name, forward| {
+        for (name, forward) in SENDERS {
             let log = strict_topic(broker(), 1).connect_blocking().unwrap();
             let mut records: Vec<_> = of_one_key(300).collect();
             records[200] = spoil(records[200].clone());
             assert_eq!(forward(records, &log), 100, "{name}");
             let mut stored = payloads(&log, P0);
             // After a refused output, the turns since the last commit run again.
-            let mut seen = std::collections::HashSet::new();
+            let mut seen = HashSet::new();
             stored.retain(|payload| name == "spool" || seen.insert(payload.clone()));
             assert_eq!(stored, numbers(0..200), "{name}");
-        });
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_flood_of_refused_records_is_not_sent_one_by_one() {
+    for (name, forward) in [SENDERS[0], SENDERS[2]] {
+        let (brokers, requests) = counting(&broker(), Api::Produce);
+        let log = strict_topic(brokers, 1).connect_blocking().unwrap();
+        let is_bad = |n: &usize| n % 10 == 5;
+        let record = |n: usize| match is_bad(&n) {
+            true => with_bad_time(Record::new(format!("bad {n}"), "")),
+            false => Record::new(format!("good {n}"), n.to_string()),
+        };
+        let started = Instant::now();
+        assert_eq!(forward((0..10_000).map(record).collect(), &log), 1000, "{name}");
+        let requests = requests.load(Ordering::SeqCst);
+        println!("{name}: {requests} requests in {:?}", started.elapsed());
+        assert!(requests < 1000, "{name}: {requests}");
+        let healthy = (0..10_000).filter(|n| !is_bad(n)).map(|n| n.to_string());
+        assert_eq!(
+            HashSet::from_iter(payloads(&log, P0)),
+            healthy.collect::<HashSet<_>>(),
+            "{name}"
+        );
     }
 }
 

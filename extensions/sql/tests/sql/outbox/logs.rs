@@ -17,7 +17,11 @@ use sqlx::Pool;
 pub(crate) enum Fault {
     None,
     Refuse(ErrorKind),
-    Unknown { stored: bool },
+    /// The log names the record as the cause.
+    Invalid,
+    Unknown {
+        stored: bool,
+    },
 }
 
 type Script = dyn Fn(&Record, &[Record]) -> Fault + Send + Sync;
@@ -73,6 +77,10 @@ impl Log for FaultyLog {
             match fault {
                 Fault::None => store(),
                 Fault::Refuse(kind) => Outcome::Refused(record.clone(), Error::new(kind, "append")),
+                Fault::Invalid => {
+                    let error = Error::new(ErrorKind::Corrupt, "append").of_record();
+                    Outcome::Refused(record.clone(), error)
+                }
                 Fault::Unknown { stored } => {
                     stored.then(store);
                     Outcome::Unknown(Error::new(ErrorKind::Unknown, "append"))

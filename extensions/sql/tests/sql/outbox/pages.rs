@@ -50,6 +50,19 @@ crate::on_each_database! {
             assert!(!warnings.contain("Unavailable"), "the refusal of a3 is no outage");
         }
 
+        async fn records_that_the_log_names_as_invalid_are_not_sent_again() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, numbered(1000, 2)).await;
+            let (faulty, appends) = counting(&log, |record| match text(record).ends_with('5') {
+                true => Fault::Invalid,
+                false => Fault::None,
+            });
+            let summary = outbox.relay(db.pool.clone(), faulty).drain().await.unwrap();
+            assert_eq!((summary.refused, check_order(&log).await), (100, (1800, 0)));
+            assert_eq!(appends.load(Relaxed), 1);
+        }
+
         async fn nothing_of_its_key_is_sent_behind_a_record_that_is_too_large() {
             let (db, log) = (test_db().await, MemoryLog::new(1));
             let outbox = orders(&db.pool).await;
