@@ -55,6 +55,22 @@ fn healthy_keys_in_a_backlog_wait_for_no_round_of_bad_records() {
     assert_eq!(late, [0, 0], "healthy records that took over {bound:?}");
 }
 
+/// A reader's first chunks are short, so a key can finish its records before the rest of a backlog is read.
+#[test]
+fn keys_that_have_just_finished_pass_a_backlog_too() {
+    const BAD: usize = 50_000;
+    let (site, bound) = (Site::new(Duration::from_micros(50)), Duration::from_secs(5));
+    site.run(64, async || {
+        let first = site.send_flood(HEALTHY_KEYS * BAD_PER_HEALTHY).await;
+        site.wait_for(first, bound).await;
+        let healthy = first + site.send_flood(BAD).await;
+        site.wait_for(healthy, bound).await;
+        let service = site.service.lock().unwrap();
+        assert_eq!(service.healthy, healthy);
+        assert!(service.calls < BAD / 10, "{} calls", service.calls);
+    });
+}
+
 /// The service is too slow for the retries, so thousands are always due.
 #[test]
 fn each_record_of_a_healthy_key_passes_the_due_retries() {

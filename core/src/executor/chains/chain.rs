@@ -27,7 +27,7 @@ pub(super) struct Chain {
     name: ChainKey,
     /// When it entered `state`.
     pub(super) since: Nanos,
-    hash: u32,
+    pub(super) hash: u32,
     /// The next chain of its bucket.
     bucket_next: u32,
     /// The partition's slot in `Claims`.
