@@ -42,6 +42,8 @@ def test_a_restarted_member_shuts_down_while_it_waits_for_its_predecessor(run, h
     restarted.process.printed(WAITS)
     assert restarted.process.stop() == 0, restarted.process.summary()
     assert time.monotonic() - since < SESSION_S / 2
+    # Until the crashed member has expired, the stop of one member starts a rebalance in which the other cannot commit.
+    group.owners([f"probe-{number}" for number in range(40)])
     check(group)
 
 

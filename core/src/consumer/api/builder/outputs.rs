@@ -34,7 +34,7 @@ impl ConsumerBuilder {
     /// if an output [cannot choose its router](crate::Router::settle).
     ///
     /// # Limits
-    /// - Without `exactly_once`, a source key's outputs with the same key go to Kafka, a memory log or a custom log one
+    /// - Without `exactly_once`, a source key's outputs with the same key go to a memory log or a custom log one
     ///   round trip at a time, because such a log can refuse one record and store the next. Keyless outputs count as
     ///   one key. While a commit needs 128 round trips, the consumer starts no turn.
     /// - Keyless outputs of keyless records all go to one partition. Outputs without a key have no order across a

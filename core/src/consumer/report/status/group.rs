@@ -177,7 +177,7 @@ pub enum GroupCondition {
     /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget, or need 128
     /// round trips.
     ///
-    /// Remedy: Check that the output logs are available. If one key emits many records, use `exactly_once`.
+    /// Remedy: Check that the output logs are available. A log of your own should append without gaps.
     OutputsFull,
     /// It waits while the consumer looks for a record that [crashes the process](crate::Warning::CrashLoop).
     ///
