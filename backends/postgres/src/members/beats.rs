@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use procession_core::Leaseholder;
 
-/// A member whose last renewal was sent this recently is not asked to join a beat.
+/// A member whose last renewal was sent this recently is not asked to join a round.
 const RECENT: Duration = Duration::from_millis(100);
 
 pub(super) struct Beats {
@@ -43,9 +43,16 @@ impl Beats {
         for id in waiting {
             self.members.entry(id).and_modify(|attached| attached.heard_at = now);
         }
-        if self.members.values().any(|it| now.duration_since(it.heard_at) > it.lease / 2) {
-            *self = Self::new();
+        let before = self.members.len();
+        self.members.retain(|_, it| now.duration_since(it.heard_at) <= it.lease / 2);
+        if self.members.len() < before {
+            self.take_new_id();
         }
+    }
+
+    pub(super) fn take_new_id(&mut self) {
+        self.id = Self::new().id;
+        self.members.values_mut().for_each(|attached| attached.stored = None);
     }
 
     /// Whether a beat can stand for this renewal.
@@ -53,10 +60,9 @@ impl Beats {
         self.members.get(&member.id).is_some_and(|it| it.stored.as_ref() == Some(member))
     }
 
-    /// The members that should renew now, so that the next beat covers them too.
+    /// The members that should renew now, so that they share the next round.
     pub(super) fn others(&self, now: Instant) -> impl Iterator<Item = u64> {
-        let is_due =
-            move |it: &Attached| it.stored.is_some() && now.duration_since(it.renewed_at) > RECENT;
+        let is_due = move |it: &Attached| now.duration_since(it.renewed_at) > RECENT;
         self.members.iter().filter(move |(_, it)| is_due(it)).map(|(id, _)| *id)
     }
 
@@ -135,6 +141,7 @@ mod tests {
             }
             beats.check([], later);
             assert_eq!((beats.id() == id, beats.covers(&living)), (has_left, has_left));
+            assert_eq!(beats.others(later + 2 * RECENT).collect::<Vec<_>>(), [living.id]);
         }
     }
 }

@@ -10,7 +10,7 @@ use procession_core::{
 };
 use tokio::sync::Notify;
 
-use super::heartbeat::{Heartbeat, Renew};
+use super::heartbeat::{Heartbeat, Leave, Renew};
 use super::rows::{each, leaseholder, text};
 use super::statements;
 use crate::db::{Db, Statement};
@@ -86,9 +86,9 @@ impl Coordinator for DbCoordinator {
 
     async fn leave(&self, subscription: &str, member: u64) -> Result<(), Error> {
         self.joined.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let statement = statements::leave(subscription, member);
         let operation = format!("leave subscription \"{subscription}\"");
-        self.heartbeat.leave(operation, member, statement, self.lease).await
+        let subscription = subscription.to_owned();
+        self.heartbeat.leave(Leave { operation, subscription, member, lease: self.lease }).await
     }
 
     /// Uses the application's pool, so that it delays no renewal.

@@ -1,4 +1,6 @@
-//! Runs the statements of a pool's members in order, on a thread and a connection of their own.
+//! Runs the requests of a pool's members on a thread and a connection of their own.
+//!
+//! All requests of a round are one transaction, so no member waits for the commit of another.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use super::beats::Beats;
 use super::connection::Connection;
 use super::pace::gather_for;
 use super::rows::{COLUMNS, leaseholder};
-use super::statements::{self, Renewal};
-use crate::db::{Db, Statement, column, runtime_gone};
+use super::statements::{Renewal, Round};
+use crate::db::{Db, column, runtime_gone};
 use crate::history::History;
 use crate::per_pool::PerPool;
 
@@ -32,6 +34,13 @@ pub(super) struct Renew {
     pub(super) due: Arc<Notify>,
 }
 
+pub(super) struct Leave {
+    pub(super) operation: String,
+    pub(super) subscription: String,
+    pub(super) member: u64,
+    pub(super) lease: Duration,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Answer {
     pub(super) members: Vec<Leaseholder>,
@@ -43,21 +52,13 @@ type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 enum Request {
     Renew(Box<Renew>, Reply<Answer>),
-    Leave {
-        operation: String,
-        member: u64,
-        statement: Statement,
-        lease: Duration,
-        reply: Reply<()>,
-    },
+    Leave(Leave, Reply<()>),
 }
 
 struct Task {
     connection: Connection,
     beats: Beats,
     due: HashMap<u64, Arc<Notify>>,
-    /// The renewals for which the next beat stands.
-    waiting: Vec<(Box<Renew>, Reply<Answer>)>,
 }
 
 impl Heartbeat {
@@ -89,129 +90,114 @@ impl Heartbeat {
     }
 
     /// Dropping the future does not cancel the statement.
-    pub(super) async fn leave(
-        &self,
-        operation: String,
-        member: u64,
-        statement: Statement,
-        lease: Duration,
-    ) -> Result<(), Error> {
+    pub(super) async fn leave(&self, leave: Leave) -> Result<(), Error> {
         let (reply, result) = oneshot::channel();
-        _ = self.0.send(Request::Leave { operation, member, statement, lease, reply });
+        _ = self.0.send(Request::Leave(leave, reply));
         result.await.unwrap_or_else(|_| Err(runtime_gone()))
     }
 }
 
 impl Task {
     fn new(pool: Db) -> Self {
-        Self {
-            connection: Connection::new(pool),
-            beats: Beats::new(),
-            due: HashMap::new(),
-            waiting: Vec::new(),
-        }
+        Self { connection: Connection::new(pool), beats: Beats::new(), due: HashMap::new() }
     }
 
     async fn serve(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
         let mut queued = Vec::new();
-        while requests.recv_many(&mut queued, usize::MAX).await > 0 {
+        while !queued.is_empty() || requests.recv_many(&mut queued, usize::MAX).await > 0 {
+            queued.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             self.beats.check(queued.iter().map(Request::member), Instant::now());
-            for request in queued.drain(..) {
-                self.take(request).await;
-            }
-            if !self.waiting.is_empty() {
-                self.gather(&mut requests).await;
-                self.beat().await;
-            }
+            self.gather(&mut queued, &mut requests).await;
+            queued = self.run(queued).await;
         }
     }
 
     /// Asks the other members to renew now. They then keep renewing at the same moments.
-    async fn gather(&mut self, requests: &mut mpsc::UnboundedReceiver<Request>) {
+    async fn gather(
+        &self,
+        queued: &mut Vec<Request>,
+        requests: &mut mpsc::UnboundedReceiver<Request>,
+    ) {
         let mut missing: HashSet<_> = self.beats.others(Instant::now()).collect();
-        let mut queued: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
-        for (renew, _) in &self.waiting {
-            missing.remove(&renew.renewal.member.id);
-        }
-        for request in &queued {
-            missing.remove(&request.member());
-        }
+        queued.iter().for_each(|request| _ = missing.remove(&request.member()));
         missing.iter().filter_map(|id| self.due.get(id)).for_each(|due| due.notify_waiters());
-        let lease = self.waiting.iter().map(|(renew, _)| renew.renewal.member.lease).min();
-        let until = tokio::time::Instant::now() + gather_for(lease.unwrap_or_default());
+        let until = tokio::time::Instant::now() + gather_for(shortest_lease(queued));
         while !missing.is_empty()
             && let Ok(Some(request)) = tokio::time::timeout_at(until, requests.recv()).await
         {
             missing.remove(&request.member());
             queued.push(request);
         }
-        for request in queued {
-            self.take(request).await;
-        }
     }
 
-    async fn take(&mut self, request: Request) {
-        match request {
-            Request::Renew(renew, reply)
-                if renew.renewal.wanted.is_empty() && self.beats.covers(&renew.renewal.member) =>
-            {
-                self.waiting.push((renew, reply));
-            }
-            Request::Renew(renew, reply) => _ = reply.send(self.renew_alone(*renew).await),
-            Request::Leave { operation, member, statement, lease, reply } => {
-                self.due.remove(&member);
-                self.waiting.retain(|(renew, _)| renew.renewal.member.id != member);
-                let result = self.connection.run(&operation, statement, lease).await;
-                if result.is_ok() {
-                    self.beats.left(member);
+    /// Answers the requests. Returns those for which the beat could not stand after all.
+    async fn run(&mut self, mut requests: Vec<Request>) -> Vec<Request> {
+        let leaves = requests.iter().filter(|it| matches!(it, Request::Leave(..)));
+        let leaving: HashSet<_> = leaves.map(Request::member).collect();
+        requests.retain(|it| matches!(it, Request::Leave(..)) || !leaving.contains(&it.member()));
+        // All pools take the locks of their subscriptions in the same order.
+        requests.sort_by(|a, b| a.subscription().cmp(b.subscription()));
+
+        let (heartbeat, sent_at) = (self.beats.id(), Instant::now());
+        let (mut round, mut beaten) = (Round::new(heartbeat), HashSet::new());
+        for request in &requests {
+            match request {
+                Request::Renew(renew, _) if self.is_covered(&renew.renewal) => {
+                    beaten.insert(renew.renewal.member.id);
+                    round.beat_for(&renew.renewal.subscription);
                 }
-                _ = reply.send(result.map(drop));
+                Request::Renew(renew, _) => {
+                    self.due.insert(renew.renewal.member.id, Arc::clone(&renew.due));
+                    self.beats.attach(&renew.renewal.member, sent_at);
+                    round.renew(&renew.renewal);
+                }
+                Request::Leave(leave, _) => {
+                    self.due.remove(&leave.member);
+                    round.leave(&leave.subscription, leave.member);
+                }
             }
         }
-    }
+        let (statement, lease) = (round.finish(self.beats.gap_max()), shortest_lease(&requests));
+        let rows = self.connection.run(requests[0].operation(), statement, lease).await;
+        let mut answers = match rows.and_then(|rows| Answers::decode(&rows, heartbeat)) {
+            Ok(answers) => answers,
+            Err(error) => {
+                requests.into_iter().for_each(|request| request.fail(&error));
+                return Vec::new();
+            }
+        };
 
-    async fn renew_alone(&mut self, renew: Renew) -> Result<Answer, Error> {
-        let Renew { operation, renewal, due } = renew;
-        let member = &renewal.member;
-        self.due.insert(member.id, due);
-        let sent_at = Instant::now();
-        self.beats.attach(member, sent_at);
-        let statement = statements::renew(&renewal, self.beats.id());
-        let rows = self.connection.run(&operation, statement, member.lease).await?;
-        let mut answer = Answer::default();
-        rows.iter().try_for_each(|row| answer.add(row))?;
-        self.beats.answered(member, renewal.wanted.is_empty(), sent_at, Instant::now());
-        Ok(answer)
-    }
-
-    /// Answers the waiting renewals.
-    async fn beat(&mut self) {
-        let waiting = std::mem::take(&mut self.waiting);
-        let renewals = || waiting.iter().map(|(renew, _)| &renew.renewal);
-        let Some(lease) = renewals().map(|it| it.member.lease).min() else { return };
-        let names: HashSet<_> = renewals().map(|it| it.subscription.as_str()).collect();
-        let statement = statements::beat(self.beats.id(), self.beats.gap_max(), names);
-        let sent_at = Instant::now();
-        let rows = self.connection.run(&waiting[0].0.operation, statement, lease).await;
-        let beaten = rows.and_then(|rows| Beaten::decode(&rows, self.beats.id()));
-        if beaten.as_ref().is_ok_and(|it| it.renewed.is_empty()) {
-            self.beats = Beats::new();
-        }
-        for (renew, reply) in waiting {
-            let answer = match &beaten {
-                Ok(beaten) if beaten.renewed.contains(&renew.renewal.member.id) => {
-                    self.beats.answered(&renew.renewal.member, true, sent_at, Instant::now());
-                    Ok(beaten
-                        .answers
-                        .get(renew.renewal.subscription.as_bytes())
-                        .cloned()
-                        .unwrap_or_default())
+        let mut again = Vec::new();
+        for request in requests {
+            match request {
+                Request::Leave(leave, reply) => {
+                    self.beats.left(leave.member);
+                    _ = reply.send(Ok(()));
                 }
-                Ok(_) => self.renew_alone(*renew).await,
-                Err(error) => Err(error.clone()),
-            };
-            _ = reply.send(answer);
+                Request::Renew(renew, reply) => {
+                    let Renewal { subscription, member, wanted, .. } = &renew.renewal;
+                    let answer = if !beaten.contains(&member.id) {
+                        answers.own.remove(&member.id)
+                    } else if answers.renewed.contains(&member.id) {
+                        answers.shared.get(subscription.as_bytes()).cloned()
+                    } else {
+                        self.beats.attach(member, sent_at);
+                        again.push(Request::Renew(renew, reply));
+                        continue;
+                    };
+                    self.beats.answered(member, wanted.is_empty(), sent_at, Instant::now());
+                    _ = reply.send(Ok(answer.unwrap_or_default()));
+                }
+            }
         }
+        if !beaten.is_empty() && answers.renewed.is_empty() {
+            self.beats.take_new_id();
+        }
+        again
+    }
+
+    fn is_covered(&self, renewal: &Renewal) -> bool {
+        renewal.wanted.is_empty() && self.beats.covers(&renewal.member)
     }
 }
 
@@ -219,9 +205,39 @@ impl Request {
     fn member(&self) -> u64 {
         match self {
             Self::Renew(renew, _) => renew.renewal.member.id,
-            Self::Leave { member, .. } => *member,
+            Self::Leave(leave, _) => leave.member,
         }
     }
+
+    fn subscription(&self) -> &str {
+        match self {
+            Self::Renew(renew, _) => &renew.renewal.subscription,
+            Self::Leave(leave, _) => &leave.subscription,
+        }
+    }
+
+    fn operation(&self) -> &str {
+        match self {
+            Self::Renew(renew, _) => &renew.operation,
+            Self::Leave(leave, _) => &leave.operation,
+        }
+    }
+
+    fn fail(self, error: &Error) {
+        let error = error.clone();
+        match self {
+            Self::Renew(_, reply) => _ = reply.send(Err(error)),
+            Self::Leave(_, reply) => _ = reply.send(Err(error)),
+        }
+    }
+}
+
+fn shortest_lease(requests: &[Request]) -> Duration {
+    let lease = |request: &Request| match request {
+        Request::Renew(renew, _) => renew.renewal.member.lease,
+        Request::Leave(leave, _) => leave.lease,
+    };
+    requests.iter().map(lease).min().unwrap_or_default()
 }
 
 impl Answer {
@@ -234,24 +250,31 @@ impl Answer {
     }
 }
 
-/// The result of a beat.
+/// The result of a round.
 #[derive(Default)]
-struct Beaten {
-    /// By subscription.
-    answers: HashMap<Vec<u8>, Answer>,
-    /// The members whose leases it has extended.
+struct Answers {
+    /// By member, the results of the members' own renewals.
+    own: HashMap<u64, Answer>,
+    /// By subscription, the result of the beat.
+    shared: HashMap<Vec<u8>, Answer>,
+    /// The members whose leases the beat has extended.
     renewed: HashSet<u64>,
 }
 
-impl Beaten {
+impl Answers {
     fn decode(rows: &[PgRow], heartbeat: i64) -> Result<Self, Error> {
-        let mut beaten = Self::default();
+        let mut answers = Self::default();
         for row in rows {
-            beaten.answers.entry(column(row, COLUMNS + 2)?).or_default().add(row)?;
-            if column::<Option<i64>>(row, COLUMNS + 3)? == Some(heartbeat) {
-                beaten.renewed.insert(column::<i64>(row, 0)?.cast_unsigned());
+            let id: Option<i64> = column(row, COLUMNS + 3)?;
+            if let Some(subscription) = column(row, COLUMNS + 2)? {
+                answers.shared.entry(subscription).or_default().add(row)?;
+                if id == Some(heartbeat) {
+                    answers.renewed.insert(column::<i64>(row, 0)?.cast_unsigned());
+                }
+            } else if let Some(member) = id {
+                answers.own.entry(member.cast_unsigned()).or_default().add(row)?;
             }
         }
-        Ok(beaten)
+        Ok(answers)
     }
 }

@@ -3,7 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `coordinator` | The requests of one member |
-//! | `heartbeat` | The thread on which they run |
+//! | `heartbeat` | The thread on which they run, in rounds |
 //! | `statements` | Their SQL |
 //! | `connection` | Their connection, and its logins |
 //! | `beats` | Decides which renewals share one statement; a state machine |

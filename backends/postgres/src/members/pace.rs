@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The limits of the time for one statement. The upper one covers the wait for a lock, and a slow commit after it.
 const TIMEOUT: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(15)];
-/// A beat waits for the members that were asked to join it for at most the lease divided by this.
+/// A round waits for the members that were asked to join it for at most the lease divided by this.
 const GATHER_PARTS: u32 = 25;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Pace {
     }
 }
 
-/// How long a beat waits for other members. One that misses it waits for two commits, and then loses its turns if they
+/// How long a round waits for other members. One that misses it waits for two commits, and then loses its turns if they
 /// are slow. The first slow commit comes without warning, so the wait does not depend on earlier ones.
 pub(super) fn gather_for(lease: Duration) -> Duration {
     lease / GATHER_PARTS

@@ -55,6 +55,24 @@ async fn members_that_share_a_pool_finish_half_of_their_turns_while_commits_are_
     fleet.finishes_half_of_its_turns().await;
 }
 
+/// The renewals that move a partition change something, so no beat can stand for them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/postgres"]
+async fn members_that_share_a_pool_rebalance_while_commits_are_slow() {
+    let server = Server::start();
+    let replica = server.replicate();
+    let fleet = Fleet::new(Fleet::open(&server.url).await);
+    let mut members = Vec::from_iter((1..MEMBERS).map(|_| fleet.join(&fleet.log)));
+    let counts = || members.iter().map(|member| member.partitions().len());
+    let is_shared = async || counts().all(|it| it > 0) && counts().sum::<usize>() == 8;
+    eventually("a partition for each member", is_shared).await;
+    delay_commits(&server.url, &replica).await;
+    members.push(fleet.join(&fleet.log));
+    fleet.finishes_half_of_its_turns().await;
+    balanced(&members).await;
+    fleet.assert_none_cancelled();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/postgres"]
 async fn eight_members_finish_half_of_their_turns_while_logins_are_slow() {
