@@ -1,4 +1,4 @@
-//! Claims share their reads of the dead-letter log.
+//! Claims share their reads of the dead-letter log, and parked records their appends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -43,4 +43,21 @@ fn requests_to_the_park_log_do_not_grow_with_the_partitions() {
         }
         assert_eq!(shop.letters(&parked.inner), ["2 parked"]);
     }
+}
+
+/// The log never announces the letters, like one that is polled rarely.
+#[test]
+fn a_backlog_is_parked_in_few_appends_and_read_back_at_once() {
+    let shop = Shop::new(&["a:0", "b:0", "c:0"]);
+    shop.send(3..5000);
+    let appends = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&appends);
+    let parked = Hooked::new(MemoryLog::new(1))
+        .on_changed(async |_, _| std::future::pending().await)
+        .on_append(move |log, batch| {
+            counted.fetch_add(1, SeqCst);
+            log.append(batch)
+        });
+    assert_eq!(shop.run(Policy::park(parked)).unwrap().records_parked, 15_000);
+    assert!(appends.load(SeqCst) <= 30, "{appends:?} appends");
 }

@@ -15,13 +15,14 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
 /// Serves on loopback, on one thread, until it is dropped.
-pub(crate) struct Endpoint {
+#[derive(Debug)]
+pub struct Endpoint {
     url: String,
     state: Arc<State>,
     _runtime: Runtime,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct State {
     work: Duration,
     expected: u64,
@@ -33,7 +34,7 @@ struct State {
 
 impl Endpoint {
     /// Each request takes `work`. The measurement ends after `expected` requests.
-    pub(crate) fn start(work: Duration, expected: u64) -> Result<Self> {
+    pub fn start(work: Duration, expected: u64) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let url = format!("http://{}/", listener.local_addr()?);
@@ -49,26 +50,30 @@ impl Endpoint {
         Ok(Self { url, state, _runtime: runtime })
     }
 
-    pub(crate) fn url(&self) -> &str {
+    /// Where it listens.
+    pub fn url(&self) -> &str {
         &self.url
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    /// Whether it has answered the expected requests.
+    pub fn is_done(&self) -> bool {
         self.state.last.get().is_some()
     }
 
-    pub(crate) fn first_headers(&self) -> Option<HeaderMap> {
+    /// The headers of the first request.
+    pub fn first_headers(&self) -> Option<HeaderMap> {
         self.state.first.get().map(|(_, headers)| headers.clone())
     }
 
-    pub(crate) fn records_per_s(&self) -> Result<f64> {
+    /// The rate from the first request to the last.
+    pub fn records_per_s(&self) -> Result<f64> {
         let ((first, _), last) =
             self.state.first.get().zip(self.state.last.get()).context("requests are missing")?;
         Ok(self.state.expected as f64 / last.duration_since(*first).as_secs_f64())
     }
 
     /// How long the work really took, since timers fire late.
-    pub(crate) fn mean_work_s(&self) -> f64 {
+    pub fn mean_work_s(&self) -> f64 {
         self.state.worked_ns.load(Relaxed) as f64 / 1e9 / self.state.answered.load(Relaxed) as f64
     }
 }

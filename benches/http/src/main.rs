@@ -6,8 +6,6 @@
 //!
 //! It runs the `procession` in its own folder, or the one that `PROCESSION_CLI` names.
 
-mod endpoint;
-
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -15,17 +13,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::future::try_join_all;
-use http_body_util::{BodyExt, Full};
+use http_bench::{Endpoint, bare_loop};
+use hyper::HeaderMap;
 use hyper::body::Bytes;
-use hyper::{HeaderMap, Request, Uri};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tempfile::TempDir;
-use tokio::runtime::Builder;
-
-use self::endpoint::Endpoint;
 
 /// As in the released CLI.
 #[global_allocator]
@@ -63,7 +54,9 @@ fn rate(work: Duration, records: u64) -> Result<()> {
     headers.remove("host");
     for (name, headers) in [("bare", headers), ("bare-no-headers", HeaderMap::new())] {
         let endpoint = Endpoint::start(work, records)?;
-        bare_loop(endpoint.url().parse()?, &headers, records)?;
+        let lane =
+            |first| (first..records).step_by(CONCURRENCY as usize).map(|_| PAYLOAD).collect();
+        bare_loop(&endpoint.url().parse()?, &headers, (0..CONCURRENCY).map(lane).collect())?;
         println!("contender={name} records_per_s={:.0}", endpoint.records_per_s()?);
     }
     Ok(())
@@ -85,27 +78,6 @@ fn memory(records: u64) -> Result<()> {
         println!("contender={keys}-keys rss_mb={:.1}", kib / 1024.0);
     }
     Ok(())
-}
-
-fn bare_loop(uri: Uri, headers: &HeaderMap, records: u64) -> Result<()> {
-    // The CLI's scheduler.
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    let client =
-        Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector);
-    let loops = (0..CONCURRENCY).map(|first| {
-        let (client, uri, headers) = (client.clone(), uri.clone(), headers.clone());
-        runtime.spawn(async move {
-            for _ in (first..records).step_by(CONCURRENCY as usize) {
-                let mut request = Request::post(uri.clone()).body(Full::new(PAYLOAD))?;
-                *request.headers_mut() = headers.clone();
-                client.request(request).await?.into_body().collect().await?;
-            }
-            anyhow::Ok(())
-        })
-    });
-    runtime.block_on(try_join_all(loops))?.into_iter().collect()
 }
 
 fn filled(records: u64, keys: u64) -> Result<TempDir> {

@@ -53,6 +53,8 @@ pub(crate) struct Engine {
     pub(crate) changed: Signal,
     /// Notified when claims have completed.
     pub(crate) claimed: Signal,
+    /// Notified when dead letters were stored, and must be read back.
+    pub(crate) letters_written: Signal,
     /// Notified when partitions begin to drain.
     pub(crate) drain_began: Signal,
     /// Notified when a source log was added or removed.
@@ -138,6 +140,7 @@ impl Engine {
             store,
             changed: Signal::default(),
             claimed: Signal::default(),
+            letters_written: Signal::default(),
             drain_began: Signal::default(),
             lease_released,
             completion: Arc::default(),

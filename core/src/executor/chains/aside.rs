@@ -8,7 +8,7 @@ use super::timers::Nanos;
 use crate::executor::window::RangeEffect;
 
 /// The maximum number of records in one divert. They share one durable write.
-const DIVERTED_MAX: u32 = 64;
+const DIVERTED_MAX: u32 = 4096;
 /// The same for a turn that takes all waiting records. Each retry copies them.
 const TAKEN_MAX: u32 = 4096;
 
@@ -34,16 +34,14 @@ impl Chains {
         let records = it.len.min(records_max);
         match self.claims.live(it.slot) {
             Some(live) if live.ranges_worst() + records as usize > live.limit.ranges_safe() => {
-                if live
-                    .limit
-                    .surely_fits(live.ranges_worst() + records as usize, live.window.span())
-                {
+                // A divert leaves as much room as it takes, because its log may be slow.
+                let room = |records| (records as usize) << u8::from(it.is_diverted());
+                let (worst, span) = (live.ranges_worst(), live.window.span());
+                if live.limit.surely_fits(worst + room(records), span) {
                     return records;
                 }
-                let mut records = records;
-                let fits =
-                    |records| live.limit.fits(live.ranges_worst() + records, live.window.span());
-                while self.takes_all && records > 1 && !fits(records as usize) {
+                let (mut records, is_divisible) = (records, self.takes_all || it.is_diverted());
+                while is_divisible && records > 1 && !live.limit.fits(worst + room(records), span) {
                     records /= 2;
                 }
                 live.records_near_limit(&self.groups, chain, records)

@@ -178,7 +178,7 @@ impl ChainsOptions {
     /// its head could first have run. This delays only that scope. The wait does not end early when
     /// the claim has used up its share of the [`budget`](Self::budget) and no more records can
     /// arrive. Retries, records that are scopes of their own, and parked or cascading groups never
-    /// wait. Those groups are diverted up to 64 records at a time, regardless of `records_max`.
+    /// wait. Those groups are diverted up to 4,096 records at a time, regardless of `records_max`.
     ///
     /// ```
     /// use std::time::Duration;

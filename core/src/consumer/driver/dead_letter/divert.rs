@@ -146,6 +146,9 @@ async fn find_stored(log: &dyn Log, writes: &[DivertWrite]) -> Result<Vec<Vec<Of
 async fn finish(engine: &Engine, write: &DivertWrite, result: WriteResult) {
     if let Some(&last) = result.offsets.last() {
         let waits = || engine.locked(|state| state.dead_letters().awaits_read_back(write, last));
+        if waits() {
+            engine.letters_written.notify();
+        }
         until(engine, || (!waits()).then_some(())).await;
     }
     let now = engine.runtime.now();

@@ -24,7 +24,7 @@ const CHECK_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) async fn listen_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
-    let (version, seen, spans) = (Version::NEVER, Seen::default(), Spans::new());
+    let (version, seen, spans) = (Version::NEVER, <[Seen; 2]>::default(), Spans::new());
     let unread = engine.locked(|state| state.dead_letters().unread(number));
     let (last_read, last_ends) = (SortedMap::new(), None);
     let mut listener = Listener {
@@ -57,7 +57,8 @@ struct Listener<'a> {
     number: usize,
     log: &'a dyn Log,
     version: Version,
-    seen: Seen,
+    /// Of the engine's signals `claimed` and `letters_written`.
+    seen: [Seen; 2],
     /// What is left to read in each partition.
     spans: Spans,
     /// The newest record that was read in each of those partitions, and when.
@@ -81,8 +82,12 @@ impl Listener<'_> {
             }
             return if error.kind() == ErrorKind::Trimmed { Ok(()) } else { Err(error) };
         }
-        // A new claim may start before the present position.
-        let claimed = Box::pin(self.engine.claimed.changed(&mut self.seen));
+        // A new claim may start before the present position, and a log that polls announces new letters late.
+        let [claimed, written] = &mut self.seen;
+        let due = select(
+            Box::pin(self.engine.claimed.changed(claimed)),
+            Box::pin(self.engine.letters_written.changed(written)),
+        );
         let mut changed = self.log.changed(self.version);
         self.reads_behind = self.reads_behind.saturating_add(1);
         let changed = poll_fn(|cx| {
@@ -95,7 +100,7 @@ impl Listener<'_> {
             }
             polled
         });
-        if let Either::Left((Some(version), _)) = select(changed, claimed).await {
+        if let Either::Left((Some(version), _)) = select(changed, due).await {
             self.version = version?;
         }
         self.unread.begin_read();

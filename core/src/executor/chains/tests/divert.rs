@@ -87,17 +87,30 @@ fn a_held_group_is_moved_away_many_records_at_a_time() {
     let records: Vec<_> = (0..100).map(|n| (n, if n == 50 { "b" } else { "a" })).collect();
     bench.admit(claim(0, 1), &records);
     let turn = bench.divert();
-    assert!(offsets(&turn).into_iter().eq((0..65).filter(|n| *n != 50)));
+    assert!(offsets(&turn).into_iter().eq((0..100).filter(|n| *n != 50)));
     assert!(bench.end(&turn, 10, Rest::Divert).runnable);
     assert_eq!(bench.progress(claim(0, 1)), Some((10, vec![])));
     let turn = bench.divert();
     assert_eq!((offsets(&turn), turn.attempt()), (vec![10], 2));
     bench.done(turn.id());
     let turn = bench.divert();
-    assert_eq!((turn.offset().get(), turn.records().len()), (11, 64));
+    assert_eq!((turn.offset().get(), turn.records().len()), (11, 88));
     bench.end(&turn, 60, Rest::Nothing);
     bench.chains.hold(&scope(0, "a"), None);
     bench.chains.hold(&scope(0, "b"), None);
     let (offsets, _) = bench.run_all();
     assert_eq!(offsets, [50, 72], "one record a turn that runs");
+}
+
+#[test]
+fn a_divert_takes_at_most_half_of_the_room_in_a_limited_progress() {
+    let mut bench = Bench::new(ChainsOptions::new().progress_bytes_max(3000));
+    bench.assign(claim(0, 1), 0);
+    let key = |n| if n < 4096 { "a" } else { "b" };
+    for key in ["a", "b"] {
+        bench.chains.hold(&scope(0, key), Some(Hold::Parked));
+    }
+    bench.admit(claim(0, 1), &Vec::from_iter((0..8192).map(|n| (n, key(n)))));
+    let lengths = [(); 2].map(|()| bench.divert().records().len());
+    assert_eq!(lengths, [512, 256]);
 }
