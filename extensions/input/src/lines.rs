@@ -88,7 +88,7 @@ impl<R: Read> Lines<R> {
                 self.taken += 1;
                 continue;
             }
-            let end = rest.bytes().position(|byte| matches!(byte, b'\n' | b'\r'));
+            let end = memchr::memchr2(b'\n', b'\r', rest.as_bytes());
             let part = &rest[..end.unwrap_or(rest.len())];
             if text.len() + part.len() > ROW_BYTES_MAX {
                 let cause = format!("the line is longer than {} MiB", ROW_BYTES_MAX >> 20);

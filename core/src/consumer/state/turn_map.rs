@@ -1,12 +1,7 @@
 //! A map by turn id that needs no hashing for the ids of the default executor.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
-
 use crate::executor::TurnId;
-
-/// A map whose keys are numbers that the consumer has assigned.
-pub(super) type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
+use crate::id_map::IdMap;
 
 /// Bounds the slots, because a custom executor may never reuse an index.
 const SLOTS_MAX: usize = 4096;
@@ -80,29 +75,6 @@ impl<V> TurnMap<V> {
 
     pub(super) fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
-    }
-}
-
-/// The executor chooses the ids, so they need no protection against collisions. SipHash would cost more than the rest
-/// of the table.
-#[derive(Default)]
-pub(super) struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
-    }
-
-    fn write_u32(&mut self, number: u32) {
-        self.write_u64(number.into());
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 

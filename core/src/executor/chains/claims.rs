@@ -1,11 +1,12 @@
 //! Tracks the claims and issues their read credit.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::live_claim::LiveClaim;
 use super::plan::pool::Pool;
 use super::plan::tuning::SHORT;
 use super::timers::Nanos;
+use crate::id_map::IdMap;
 use crate::sorted_map::SortedMap;
 use crate::types::{Budget, Claim, PartitionId};
 
@@ -19,7 +20,7 @@ const EXCESS_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Claims {
     slots: Vec<PartitionSlot>,
-    index: HashMap<PartitionId, u32>,
+    index: IdMap<PartitionId, u32>,
     pool: Pool,
     ranges_max: usize,
     /// Slots with credit to announce.
@@ -60,7 +61,7 @@ impl Claims {
     pub(super) fn new(pool: Pool, ranges_max: usize, batch_credit: bool) -> Self {
         Self {
             slots: Vec::new(),
-            index: HashMap::new(),
+            index: IdMap::default(),
             pool,
             ranges_max,
             credit_queue: VecDeque::new(),

@@ -21,7 +21,7 @@ use crate::{Error, ErrorKind};
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
 /// The pause between writes of redrive results, as a multiple of the last write's duration, up to the commit interval.
 /// Each write stalls redrives until the listener has read it, because a new record could be an operator's command.
-const WRITE_PAUSE_FACTOR: u32 = 10;
+const WRITE_PAUSE_FACTOR: u32 = 40;
 
 pub(super) async fn redrive_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
@@ -178,12 +178,12 @@ pub(super) async fn control_record_loop(engine: &Engine) {
         for write in engine.update(|state, effects| state.take_control_writes(false, effects)) {
             jobs.push(async move {
                 let (log, claim) = (write.log, write.claim);
-                let (is_interim, started) = (write.is_interim(), engine.runtime.now());
+                let started = engine.runtime.now();
                 let is_stored = store(engine, write).await;
                 let took = engine.runtime.now().saturating_duration_since(started);
                 if !is_stored {
                     sleep(engine, RETRY_AFTER).await;
-                } else if is_interim && !took.is_zero() {
+                } else if !took.is_zero() {
                     sleep(engine, (took * WRITE_PAUSE_FACTOR).min(engine.options().commit_every))
                         .await;
                 }

@@ -8,9 +8,9 @@ use super::{
     Backlog, DeadLetterState, DivertWrite, Origin, OwnedIndex, Queues, Scans, Unread, index_id,
     log_of, scopes,
 };
-use crate::consumer::state::turn_map::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
+use crate::id_map::IdMap;
 use crate::log::Chunk;
 use crate::types::{
     Checkpoint, Claim, Continuation, LogId, Offset, Partition, PartitionId, Progress,

@@ -38,9 +38,9 @@ use std::time::Instant;
 use self::queues::Queues;
 use self::scans::Scans;
 use self::summaries::Backlog;
-use super::turn_map::IdMap;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
+use crate::id_map::IdMap;
 use crate::sorted_map::SortedMap;
 use crate::types::{
     AbsentKey, Budget, Claim, Epoch, LetterKind, LogId, LogName, Offset, Partition, PartitionId,

@@ -5,8 +5,9 @@
 //!               (one letter)                         ^ `from`
 //! ```
 //!
-//! A scan never waits for a group. It gives each a share of the read-ahead, and leaves the rest in the log. The groups
-//! that run low later share one scan again.
+//! A scan never waits for a group. A group takes its letters from each read, until its queue holds its share and the
+//! read-ahead is *crowded*. So it stays in the scan for as long as it keeps up. The groups that run low later share one
+//! scan again.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
@@ -56,8 +57,8 @@ struct Queue {
     share: Budget,
     /// Its letters below this offset have been read.
     from: Offset,
-    /// The scan that it takes letters from, and how many more.
-    scan: Option<(ScanKind, Budget)>,
+    /// The scan that it takes letters from.
+    scan: Option<ScanKind>,
 }
 
 impl Scan {
@@ -88,7 +89,7 @@ impl Queues {
         self.groups.values().filter(|it| !it.letters.is_empty()).count()
     }
 
-    /// Starts the first scan of these groups, each of which takes `share` from it.
+    /// Starts the first scan of these groups, each of which gets this `share`.
     pub(super) fn begin_first(
         &mut self,
         groups: Vec<Group>,
@@ -97,7 +98,7 @@ impl Queues {
     ) -> Scan {
         let start = |group: Group| Some((index.group(&group)?.first, group));
         let groups: Vec<_> = groups.into_iter().filter_map(start).collect();
-        let queue = || Queue { share, scan: Some((ScanKind::First, share)), ..Queue::default() };
+        let queue = || Queue { share, scan: Some(ScanKind::First), ..Queue::default() };
         self.groups.extend(groups.iter().map(|(_, group)| (group.clone(), queue())));
         scan_of(ScanKind::First, groups)
     }
@@ -108,7 +109,7 @@ impl Queues {
         let groups = std::mem::take(&mut self.low).into_iter().filter_map(|group| {
             let queue = self.groups.get_mut(&group).filter(|it| it.is_low)?;
             queue.is_low = false;
-            (queue.share, queue.scan) = (share, Some((ScanKind::Refill, share)));
+            (queue.share, queue.scan) = (share, Some(ScanKind::Refill));
             Some((queue.from, group))
         });
         scan_of(ScanKind::Refill, groups.collect())
@@ -119,12 +120,22 @@ impl Queues {
         self.groups.get(group).is_some_and(|it| it.is_in(scan.kind) && it.from <= at)
     }
 
+    /// Like [`takes`](Self::takes), before any letter of a read is added. The group may leave the scan instead.
+    pub(super) fn stays_for(
+        &mut self,
+        scan: &Scan,
+        group: &Group,
+        at: Offset,
+        is_crowded: bool,
+    ) -> bool {
+        let queue = self.groups.get_mut(group).filter(|it| it.is_in(scan.kind) && it.from <= at);
+        queue.is_some_and(|it| it.stays(scan.from.unwrap_or_default(), is_crowded))
+    }
+
     /// Adds a letter that the group [takes](Self::takes). Returns it if it is the next to run.
     pub(super) fn push(&mut self, group: &Group, letter: Queued) -> Option<Queued> {
         let (queue, size) = (self.groups.get_mut(group)?, size(&letter));
         queue.from = letter.0.letter.after();
-        let rest = queue.scan.map(|(kind, rest)| (kind, rest.minus(size)));
-        queue.scan = rest.filter(|(_, rest)| !rest.is_spent());
         if !std::mem::replace(&mut queue.is_active, true) {
             return Some(letter);
         }
@@ -177,16 +188,18 @@ impl Queues {
         &mut self,
         scan: &mut Scan,
         position: Offset,
+        is_crowded: bool,
         index: &mut PartitionIndex,
     ) {
         while let Some((from, group)) = scan.groups.last() {
-            if self.groups.get(group).is_some_and(|it| it.is_in(scan.kind)) {
-                if index.unread_upto(group).is_some_and(|upto| position <= upto) {
+            if let Some(queue) = self.groups.get_mut(group).filter(|it| it.is_in(scan.kind)) {
+                if index.unread_upto(group).is_none_or(|upto| upto < position) {
+                    index.end_scan(group);
+                    self.remove_if_finished(group, index);
+                } else if queue.stays(position, is_crowded) {
                     scan.from = Some(position.max(*from));
                     return;
                 }
-                index.end_scan(group);
-                self.remove_if_finished(group, index);
             }
             scan.groups.pop();
         }
@@ -215,7 +228,15 @@ impl Queues {
 
 impl Queue {
     fn is_in(&self, kind: ScanKind) -> bool {
-        self.scan.is_some_and(|(own, _)| own == kind)
+        self.scan == Some(kind)
+    }
+
+    /// Leaves its scan, which has read everything below `position`, if it holds enough.
+    fn stays(&mut self, position: Offset, is_crowded: bool) -> bool {
+        if is_crowded && self.share.minus(self.held).is_spent() {
+            (self.scan, self.from) = (None, self.from.max(position));
+        }
+        self.scan.is_some()
     }
 
     /// Whether it holds at most one of this many `parts` of its share.

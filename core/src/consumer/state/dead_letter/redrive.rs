@@ -33,14 +33,6 @@ pub(crate) struct ControlWrite {
     resumed: Vec<Group>,
 }
 
-impl ControlWrite {
-    /// Whether the write only marks redriven letters as finished, so that no group waits for it.
-    pub(crate) fn is_interim(&self) -> bool {
-        self.resumed.is_empty()
-            && self.records.iter().all(|it| matches!(it, ControlRecord::Finished { .. }))
-    }
-}
-
 /// What the end of a redrive turn changed.
 #[derive(Default)]
 pub(crate) struct RedriveEnd {

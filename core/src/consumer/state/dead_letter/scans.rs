@@ -19,9 +19,9 @@ const QUEUED_MAX: Budget = Budget::new(16_384, 8 << 20);
 /// What the executor may hold, which is one letter per group: while turns wait for workers, and while they are stuck.
 /// As many groups may be stuck here as the default budget can isolate.
 const ACTIVE_MAX: (Budget, Budget) = (Budget::new(4096, 4 << 20), Budget::new(75_000, 32 << 20));
-/// The least that a group takes from its first scan. It is small, so that the scan soon reaches every group.
+/// The least share of a group in its first scan. It is small, so that the scan soon reaches every group.
 const FIRST_SHARE_MIN: Budget = Budget::new(4, 4 << 10);
-/// The least that it takes from a later one, which limits how often a letter is read.
+/// The least in a later one, which limits how often a letter is read.
 const REFILL_SHARE_MIN: Budget = Budget::new(32, 16 << 10);
 const SHARE_MAX: Budget = Budget::new(1024, 1 << 20);
 
@@ -170,10 +170,16 @@ impl DeadLetterState {
         if is_full && !self.keeps_workers_busy() { self.first_scans() } else { 0 }
     }
 
-    /// What a group takes from a scan, if this many are `added` to those that have queues.
+    /// The share of a group in a scan, if this many are `added` to those that have queues.
     fn share(&self, added: usize, min: Budget) -> Budget {
         let groups = added + self.indexes.values().map(|it| it.queues.len()).sum::<usize>();
         equal_part(groups).each(min, u64::max).each(SHARE_MAX, u64::min)
+    }
+
+    /// Whether the queues hold the half of their limit that is not divided into shares.
+    fn is_crowded(&self) -> bool {
+        let queues = self.indexes.values().map(|owned| &owned.queues);
+        queues.fold(equal_part(1), |room, it| room.minus(it.held())).is_spent()
     }
 
     /// Whether redrive turns wait for workers. Retries do not count: they could keep the workers busy for ever.
@@ -216,11 +222,12 @@ impl DeadLetterState {
 
     /// Drops the letters of other groups and of later redrives, so that they are not parsed.
     pub(crate) fn retain_wanted(&mut self, job: &RedriveJob, letters: &mut Vec<Stored>) {
+        let is_crowded = self.is_crowded();
         let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return };
         letters.retain(|letter| {
             let (at, group) = (letter.offset, letter.record.group());
-            owned.queues.takes(&job.scan, group, at)
-                && owned.index.unread_upto(group).is_some_and(|upto| at <= upto)
+            owned.index.unread_upto(group).is_some_and(|upto| at <= upto)
+                && owned.queues.stays_for(&job.scan, group, at, is_crowded)
         });
     }
 
@@ -279,8 +286,9 @@ impl DeadLetterState {
 
     /// The job has read everything below `position` that its log still has.
     pub(crate) fn advance_scan(&mut self, job: &mut RedriveJob, position: Offset) {
+        let is_crowded = self.is_crowded();
         if let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) {
-            owned.queues.advance(&mut job.scan, position, &mut owned.index);
+            owned.queues.advance(&mut job.scan, position, is_crowded, &mut owned.index);
         }
     }
 

@@ -73,9 +73,9 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     let mut rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
     rows.print_notes();
-    let rows: Records = Box::new(rows);
+    let rows: Records = Box::new(rows.fuse());
     log.info().router.settle().await.map_err(|error| nothing_sent(error.to_string()))?;
-    let outcome = window::send(rows, &log.producer()).await?;
+    let outcome = window::send(rows, input.largest.is_some(), &log.producer()).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
     let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent as u64, "record"));

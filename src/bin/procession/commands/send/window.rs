@@ -7,7 +7,7 @@ use std::thread;
 
 use futures::channel::{mpsc, oneshot};
 use futures::executor::block_on;
-use futures::{FutureExt, SinkExt, StreamExt};
+use futures::{FutureExt, SinkExt, StreamExt, stream};
 use procession::{Budget, Error, Producer, Receipt, Record, SendError, Sending};
 
 use super::rows::Records;
@@ -16,8 +16,10 @@ use crate::stop;
 
 /// The limit on records without a receipt.
 const IN_FLIGHT: Budget = Budget::new(20_000, 4 << 20);
-/// The limit on records that are read but not yet sent.
-const READ_AHEAD: usize = 32;
+/// The limit on groups of records that are read but not yet sent.
+const READ_AHEAD: usize = 8;
+/// A group of a file's records. Handing each over alone would cost more than parsing it.
+const GROUP: Budget = Budget::new(512, 256 << 10);
 
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
@@ -33,12 +35,18 @@ enum Event {
     Signal,
 }
 
-/// Stops at the first bad row, failed send or signal, and then waits for the records in flight.
-pub(super) async fn send(rows: Records, producer: &Producer) -> Result<Outcome, CliError> {
+/// Stops at the first bad row, failed send or signal, and then waits for the records in flight. Unless the input
+/// `is_file`, it may fall silent after any row.
+pub(super) async fn send(
+    rows: Records,
+    is_file: bool,
+    producer: &Producer,
+) -> Result<Outcome, CliError> {
     let (signal, signalled) = oneshot::channel();
     let mut signalled = signalled.fuse();
     stop::on_signal(move || signal.send(()).unwrap_or(()), || ())?;
-    let mut rows = read_ahead(rows)?;
+    let mut rows =
+        read_ahead(rows, if is_file { GROUP } else { Budget::new(1, 1) })?.flat_map(stream::iter);
     let mut in_flight: VecDeque<(u64, Budget, Sending)> = VecDeque::new();
     let (mut used, mut reading) = (Budget::new(0, 0), true);
     let (mut outcome, mut failed) = (Outcome::default(), None::<Failed>);
@@ -155,11 +163,24 @@ impl Failed {
 }
 
 /// Reads on a thread, so that receipts and signals are handled while the input is silent.
-fn read_ahead(rows: Records) -> Result<mpsc::Receiver<<Records as Iterator>::Item>, CliError> {
+fn read_ahead(
+    mut rows: Records,
+    max: Budget,
+) -> Result<mpsc::Receiver<Vec<<Records as Iterator>::Item>>, CliError> {
     let (mut sender, receiver) = mpsc::channel(READ_AHEAD);
+    let groups = std::iter::from_fn(move || {
+        let (mut group, mut room) = (Vec::new(), max);
+        while !room.is_spent()
+            && let Some(row) = rows.next()
+        {
+            room = row.as_ref().map_or(Budget::ZERO, |(_, record)| room.minus(budget_of(record)));
+            group.push(row);
+        }
+        (!group.is_empty()).then_some(group)
+    });
     let reading = thread::Builder::new().spawn(move || {
         // Fails only when the receiver has stopped.
-        let _ = block_on(sender.send_all(&mut futures::stream::iter(rows).map(Ok)));
+        let _ = block_on(sender.send_all(&mut stream::iter(groups).map(Ok)));
     });
     reading.map_err(|e| format!("cannot start a thread: {e}"))?;
     Ok(receiver)
