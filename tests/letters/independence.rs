@@ -227,3 +227,34 @@ fn the_reads_of_a_redrive_do_not_grow_with_the_number_of_keys() {
         assert_eq!(site.effects.assert_ordered_and_complete(LETTERS), 0);
     }
 }
+
+#[test]
+fn a_quick_redrive_of_skewed_keys_reads_its_letters_once() {
+    const LETTERS: usize = 40_000;
+    let (site, mut counts) = (Site::new(1), [0; 16]);
+    // Each key has half as many records as the one before it.
+    site.park((1..=LETTERS).map(|number| {
+        let key = number.trailing_zeros() as usize;
+        counts[key] += 1;
+        (format!("g{key}"), (counts[key] - 1).to_string())
+    }));
+    let consumer = site.builder().build().unwrap();
+    let handle = consumer.handle();
+    let script = async {
+        site.world.sleep(ms(100)).await;
+        site.letters().redrive_all().await.unwrap();
+        site.reads.store(0, Relaxed);
+        site.world.sleep(ms(1_000)).await;
+        handle.request_shutdown();
+        site.reads.load(Relaxed)
+    };
+    let run = consumer.run_local(async |turn| {
+        site.effects.add(&turn);
+        Ok::<_, Failure>(())
+    });
+    let (summary, reads) = site.world.block_on(futures::future::join(run, script));
+    summary.unwrap();
+    assert_eq!(site.effects.assert_ordered_and_complete(LETTERS), 0);
+    // One pass takes 40. The rest is for the summary afterwards.
+    assert!(reads <= 65, "{reads} reads");
+}

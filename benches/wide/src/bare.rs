@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::executor::block_on;
-use procession::{Budget, Log, Offset, Partition, Want};
+use procession::{Budget, FileLog, Log, Offset, Partition, Want};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord};
@@ -152,19 +152,8 @@ pub(crate) fn for_each(
     match case.backend {
         // Only the library can read its format.
         Backend::File => {
-            let log = block_on(procession::FileLog::open(&source.url).into_future())?;
-            let (max, mut left) = (Budget::new(case.size.page() as u64, 1 << 20), source.records);
-            let want = |number| Want { partition: Partition::new(number), from: Offset::ZERO, max };
-            let mut wants = Vec::from_iter((0..log.info().partitions.get()).map(want));
-            while left > 0 {
-                for chunk in block_on(log.read(&wants, Budget::new(u64::MAX, u64::MAX)))? {
-                    wants[chunk.partition.get() as usize].from = chunk.next;
-                    left -= chunk.records.len();
-                    for stored in &chunk.records {
-                        each(stored.key().context("no key")?.as_bytes(), stored.payload())?;
-                    }
-                }
-            }
+            let log = block_on(FileLog::open(&source.url).into_future())?;
+            for_each_in(case, &log, source.records, each)?;
             Ok(block_on(log.close())?)
         }
         Backend::Postgres => {
@@ -191,6 +180,27 @@ pub(crate) fn for_each(
             })
         }
     }
+}
+
+pub(crate) fn for_each_in(
+    case: &Case,
+    log: &FileLog,
+    records: usize,
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> Result<()> {
+    let (max, mut left) = (Budget::new(case.size.page() as u64, 1 << 20), records);
+    let want = |number| Want { partition: Partition::new(number), from: Offset::ZERO, max };
+    let mut wants = Vec::from_iter((0..log.info().partitions.get()).map(want));
+    while left > 0 {
+        for chunk in block_on(log.read(&wants, Budget::new(u64::MAX, u64::MAX)))? {
+            wants[chunk.partition.get() as usize].from = chunk.next;
+            left -= chunk.records.len();
+            for stored in &chunk.records {
+                each(stored.key().context("no key")?.as_bytes(), stored.payload())?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The next rows of a plain table: their ids, keys and payloads.

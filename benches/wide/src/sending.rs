@@ -9,6 +9,7 @@ use futures::future::try_join;
 use procession::spool::Spool;
 use procession::{Record, Sending};
 
+use crate::bare::Writer;
 use crate::input::Item;
 use crate::meter::{Meter, Timing};
 use crate::site::{Amount, Backend, Case, exceeds};
@@ -18,7 +19,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature::new("send", send, bare::write),
     Feature::new("send_many", send_many, bare::write),
     Feature::new("spool-send", spool_send, bare::write).on(&[Backend::File]),
-    Feature::new("spool-forward", spool_forward, bare::write),
+    Feature::new("spool-forward", spool_forward, bare_forward),
 ];
 
 fn send(case: &Case) -> Result<Timing> {
@@ -76,4 +77,15 @@ fn spool_forward(case: &Case) -> Result<Timing> {
     let forward = spool.subscribe().until_end().run(handler).err_into();
     let (_, end): (_, Instant) = case.block_on(try_join(forward, exceeds(&target, records)))?;
     meter.until(end)
+}
+
+fn bare_forward(case: &Case) -> Result<Timing> {
+    let (folder, mut writer) = (tempfile::tempdir()?, Writer::new(case)?);
+    let spool = Spool::open(folder.path().join("spool")).open_blocking()?;
+    case.block_on(send_each(case, |record| spool.send(record)))?;
+    Timing::of(|| {
+        let records = case.items(Amount::All).len();
+        bare::for_each_in(case, spool.log(), records, |key, payload| writer.push(key, payload))?;
+        writer.flush()
+    })
 }

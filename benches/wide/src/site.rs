@@ -16,7 +16,7 @@ use crate::topic::Topic;
 
 const PARTITIONS: u32 = 8;
 /// A step that takes longer fails its row.
-const STEP_MAX: Duration = Duration::from_secs(60);
+const STEP_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Backend {

@@ -301,7 +301,10 @@ pub(super) struct Fields<'a>(pub(super) &'a str);
 
 impl<'a> Fields<'a> {
     pub(super) fn write(kind: &str, origin: &Key) -> String {
-        format!("{kind} log={} partition={}", origin.log, origin.partition)
+        // The fields of a letter fit.
+        let mut text = String::with_capacity(256);
+        let _ = write!(text, "{kind} log={} partition={}", origin.log, origin.partition);
+        text
     }
 
     pub(super) fn kind(&self) -> &'a str {

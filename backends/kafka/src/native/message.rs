@@ -84,8 +84,7 @@ impl<'a> Message<'a> {
         if Code::from(code) != Code::NoError {
             return Headers::EMPTY;
         }
-        let mut encoded = BytesMut::new();
-        for index in 0.. {
+        let all = (0..).map_while(|index| {
             let (mut name, mut value, mut length) = (ptr::null(), ptr::null(), 0);
             // SAFETY: the list is alive; an index behind its end is answered with an error.
             let code = unsafe {
@@ -97,11 +96,15 @@ impl<'a> Message<'a> {
                     &mut length,
                 )
             };
-            if Code::from(code) != Code::NoError {
-                break;
-            }
             // SAFETY: a name is NUL-terminated; `length` bytes are valid at `value`, or it is null.
-            let (name, value) = unsafe { (CStr::from_ptr(name), lent(value, length)) };
+            (Code::from(code) == Code::NoError)
+                .then(|| unsafe { (CStr::from_ptr(name), lent(value, length)) })
+        });
+        let size = |(name, value): (&CStr, Option<&[u8]>)| {
+            6 + name.count_bytes() + value.map_or(0, <[u8]>::len)
+        };
+        let mut encoded = BytesMut::with_capacity(all.clone().map(size).sum());
+        for (name, value) in all {
             let name = name.to_string_lossy();
             let Ok(name_length) = u16::try_from(name.len()) else { continue };
             encoded.put_u16_le(name_length);

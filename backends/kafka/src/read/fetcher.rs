@@ -298,8 +298,12 @@ impl Fetcher {
     fn keep(&mut self, event: EventKind<'_>) -> Result<Option<Partition>, Error> {
         match event {
             EventKind::Message(message) => {
-                self.ahead.push(partition(message.partition()), stored(message));
-                Ok(Some(partition(message.partition())))
+                let partition = partition(message.partition());
+                self.ahead.push(partition, stored(message));
+                if self.ahead.has_its_part(partition) {
+                    self.stop(vec![partition])?;
+                }
+                Ok(Some(partition))
             }
             EventKind::End(at) => {
                 self.ahead.advance(partition(at.partition), Offset::new(at.offset as u64));
@@ -316,9 +320,11 @@ impl Fetcher {
 
     /// Stops the fetches that a read at `positions` leaves, and keeps what they have queued.
     fn leave(&mut self, positions: &Positions, now: Instant) -> Result<(), Error> {
-        if self.ahead.left_by(positions, now).is_empty() {
+        let left = self.ahead.left_by(positions, now);
+        if left.is_empty() {
             return Ok(());
         }
+        left.into_iter().for_each(|partition| self.ahead.leave(partition));
         self.keep_queued()?;
         self.stop(self.ahead.left_by(positions, now))
     }

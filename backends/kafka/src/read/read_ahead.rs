@@ -14,6 +14,8 @@ use super::batch::ReadBatch;
 /// The limit for all runs together. When it is reached, the oldest runs are discarded; if only
 /// those of the running read are left, it returns what it has.
 const BYTES_MAX: usize = 32 << 20;
+/// The least [part](ReadAhead::has_its_part) of that for one run.
+const PART_MIN: usize = 1 << 20;
 /// The limit for the number of earlier runs, which every read searches.
 const EARLIER_MAX: usize = 256;
 /// How long a run is fetched after it was read. Meanwhile librdkafka checks its queue every
@@ -41,6 +43,7 @@ struct Run {
     from: Offset,
     to: Offset,
     records: VecDeque<Stored>,
+    bytes: usize,
     /// The client fetches the partition, and its next record is at or above `to`.
     is_fetched: bool,
     /// It is part of the latest read.
@@ -70,6 +73,20 @@ impl ReadAhead {
         fetched.filter(is_left).map(|run| run.partition).collect()
     }
 
+    /// The next read does not continue this partition's current run.
+    pub(super) fn leave(&mut self, partition: Partition) {
+        self.current.entry(partition).and_modify(|run| run.is_wanted = false);
+    }
+
+    /// Whether a run that no read waits for holds an equal part of the limit. If it grew further, the runs of callers
+    /// that read in turn would displace each other before they are read.
+    pub(super) fn has_its_part(&self, partition: Partition) -> bool {
+        let part = BYTES_MAX / (self.current.len() + self.earlier.len() + 1);
+        self.current
+            .get(&partition)
+            .is_some_and(|run| !run.is_wanted && run.bytes >= part.max(PART_MIN))
+    }
+
     /// The current runs that are not part of the latest read.
     pub(super) fn unwanted(&self) -> Vec<Partition> {
         self.current.values().filter(|run| !run.is_wanted).map(|run| run.partition).collect()
@@ -91,7 +108,8 @@ impl ReadAhead {
             }
             let mut run = found.unwrap_or_else(|| Run::new(partition, from, now));
             let skipped = run.records.partition_point(|stored| stored.offset < from);
-            self.bytes -= run.records.drain(..skipped).map(|it| bytes(&it)).sum::<usize>();
+            let freed: usize = run.records.drain(..skipped).map(|it| bytes(&it)).sum();
+            (self.bytes, run.bytes) = (self.bytes - freed, run.bytes - freed);
             (run.from, run.is_wanted, run.read_at) = (from, true, now);
             self.current.insert(partition, run);
         }
@@ -119,7 +137,8 @@ impl ReadAhead {
             && run.is_fetched
             && stored.offset >= run.to
         {
-            self.bytes += bytes(&stored);
+            let size = bytes(&stored);
+            (self.bytes, run.bytes) = (self.bytes + size, run.bytes + size);
             run.to = stored.offset.after();
             run.records.push_back(stored);
         }
@@ -140,7 +159,7 @@ impl ReadAhead {
             if let Some(refused) = batch.offer(partition, stored) {
                 return run.records.push_front(refused);
             }
-            self.bytes -= size;
+            (self.bytes, run.bytes) = (self.bytes - size, run.bytes - size);
             run.from = next;
         }
         batch.advance(partition, run.to);
@@ -180,7 +199,7 @@ impl ReadAhead {
 
     fn discard_oldest(&mut self) {
         if let Some(run) = self.earlier.pop_front() {
-            self.bytes -= run.records.iter().map(bytes).sum::<usize>();
+            self.bytes -= run.bytes;
         }
     }
 }
@@ -188,7 +207,16 @@ impl ReadAhead {
 impl Run {
     const fn new(partition: Partition, from: Offset, read_at: Instant) -> Self {
         let records = VecDeque::new();
-        Self { partition, from, to: from, records, is_fetched: false, is_wanted: true, read_at }
+        Self {
+            partition,
+            from,
+            to: from,
+            records,
+            bytes: 0,
+            is_fetched: false,
+            is_wanted: true,
+            read_at,
+        }
     }
 }
 

@@ -119,3 +119,21 @@ fn runs_are_limited_in_number_and_age() {
     ahead.expire(now + 2 * KEEP_FOR);
     assert_eq!((ahead.current.len(), ahead.earlier.len(), ahead.bytes), (0, 0, 0));
 }
+
+#[test]
+fn a_run_that_no_read_waits_for_gets_an_equal_part_of_the_limit() {
+    let (mut ahead, now) = (ReadAhead::default(), Instant::now());
+    fetch(&mut ahead, 0, [], now);
+    let payload = Bytes::from(vec![0; 1 << 20]);
+    (0..4).for_each(|offset| ahead.push(P, stored(offset, payload.clone())));
+    let mut is_enough_beside = |number| {
+        begin(&mut ahead, Partition::new(number), 0, now);
+        ahead.start(Partition::new(number));
+        ahead.has_its_part(P)
+    };
+    assert_eq!(
+        [10, 11, 12, 13, 14, 15].map(&mut is_enough_beside),
+        [false, false, false, false, false, true]
+    );
+    assert!(!is_enough_beside(P.get()), "a read waits for it");
+}

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use futures::future::join_all;
 
@@ -19,6 +20,8 @@ use crate::{Error, ErrorKind};
 
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
+/// Turns are quick if this many letters are finished in this time.
+const QUICK: (u64, Duration) = (100, Duration::from_millis(5));
 /// The pause between writes of redrive results, as a multiple of the last write's duration, up to the commit interval.
 /// Each write stalls redrives until the listener has read it, because a new record could be an operator's command.
 const WRITE_PAUSE_FACTOR: u32 = 40;
@@ -48,10 +51,13 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         match engine.locked(|state| state.scan_step(&mut job)) {
             ScanStep::Wait => engine.changed.changed(&mut seen).await,
             ScanStep::Read(from) => match read(engine, &mut job, from).await {
-                Ok(next) => engine.update(|state, effects| {
-                    state.dead_letters().advance_scan(&mut job, next);
-                    effects.wake_driver = true;
-                }),
+                Ok(next) => {
+                    job.is_crowded = !await_quick_turns(engine).await;
+                    engine.update(|state, effects| {
+                        state.dead_letters().advance_scan(&mut job, next);
+                        effects.wake_driver = true;
+                    });
+                }
                 Err(error) if error.is_transient() => back_off(engine, job.log, &error).await,
                 Err(error) => return engine.fail(error),
             },
@@ -62,6 +68,20 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         state.dead_letters().end_scan(job);
         effects.wake_driver = true;
     });
+}
+
+/// Returns true once the queues are short, and false if the turns are too slow to wait for. A scan that ran ahead of quick
+/// turns would leave letters in the log, and reading those again takes longer than the turns.
+async fn await_quick_turns(engine: &Engine) -> bool {
+    let mut enough = 0;
+    while let Some(backlog) = engine.locked(|state| state.dead_letters().redrive_backlog()) {
+        if backlog.finished < enough && !backlog.awaits_listener {
+            return false;
+        }
+        enough = backlog.finished + QUICK.0;
+        sleep(engine, QUICK.1).await;
+    }
+    true
 }
 
 /// Reads once and schedules the letters. Returns the offset below which the log has no others.

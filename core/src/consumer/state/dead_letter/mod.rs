@@ -84,6 +84,8 @@ pub(crate) struct DeadLetterState {
     /// Schedules the next letter of each redriven group. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
     redrive_turns: IdMap<TurnId, RedriveTurn>,
+    /// By redrive turns, since the start.
+    letters_finished: u64,
     /// The groups that redriven records have reserved, by index id and redrive number.
     regrouped: HashMap<(PartitionId, Offset), Vec<Scope>>,
     /// A redrive job waits for turns to end.
@@ -218,6 +220,7 @@ impl DeadLetterState {
             retry_logged: HashMap::new(),
             redrive: Chains::new(options),
             redrive_turns: IdMap::default(),
+            letters_finished: 0,
             regrouped: HashMap::new(),
             awaits_turns: false,
             turns_ended: false,

@@ -5,9 +5,9 @@
 //!               (one letter)                         ^ `from`
 //! ```
 //!
-//! A scan never waits for a group. A group takes its letters from each read, until its queue holds its share and the
-//! read-ahead is *crowded*. So it stays in the scan for as long as it keeps up. The groups that run low later share one
-//! scan again.
+//! A scan never waits for a slow group. While the workers keep up, every group takes all its letters from each read.
+//! Otherwise the read-ahead is *crowded*, and a group leaves the scan once it holds its share. The groups that run low
+//! later share one scan again.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};

@@ -218,6 +218,7 @@ impl DeadLetterState {
         if is_interrupted {
             owned.queues.remove(&group);
         }
+        self.letters_finished += u64::from(is_finished);
         self.has_retried |= !is_finished && !is_interrupted;
         let drained = self.redrive.complete(id, verdict, now).drained;
         end.drained = drained.map(|it| Claim { partition: source_of(it.partition), ..it });

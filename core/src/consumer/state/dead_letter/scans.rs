@@ -37,6 +37,8 @@ pub(crate) struct RedriveJob {
     pub(crate) earlier: EarlierLetters,
     /// The other partitions of the keys that resizes have moved, by the offset of a letter in the last read.
     pub(crate) moved: HashMap<Offset, Vec<Partition>>,
+    /// The workers do not keep up with the reads, so groups leave the scan once they hold their share.
+    pub(crate) is_crowded: bool,
     scan: Scan,
     /// The groups of a first scan, while all of them have an open turn.
     waiting: Vec<Scope>,
@@ -49,6 +51,14 @@ pub(crate) enum ScanStep {
     /// Ask again after a change.
     Wait,
     End,
+}
+
+/// The state of the workers while the queues have plenty for them.
+#[derive(Clone, Copy)]
+pub(crate) struct RedriveBacklog {
+    pub(crate) finished: u64,
+    /// No turn starts meanwhile, however quick they are.
+    pub(crate) awaits_listener: bool,
 }
 
 /// The scans of one index.
@@ -176,10 +186,13 @@ impl DeadLetterState {
         equal_part(groups).each(min, u64::max).each(SHARE_MAX, u64::min)
     }
 
-    /// Whether the queues hold the half of their limit that is not divided into shares.
-    fn is_crowded(&self) -> bool {
-        let queues = self.indexes.values().map(|owned| &owned.queues);
-        queues.fold(equal_part(1), |room, it| room.minus(it.held())).is_spent()
+    /// `None` unless the queues hold a quarter of their limit.
+    pub(crate) fn redrive_backlog(&self) -> Option<RedriveBacklog> {
+        let held = self.indexes.values().fold(Budget::ZERO, |sum, it| sum.plus(it.queues.held()));
+        equal_part(2).minus(held).is_spent().then(|| RedriveBacklog {
+            finished: self.letters_finished,
+            awaits_listener: self.unread.iter().any(|it| it.is_any()),
+        })
     }
 
     /// Whether redrive turns wait for workers. Retries do not count: they could keep the workers busy for ever.
@@ -222,12 +235,11 @@ impl DeadLetterState {
 
     /// Drops the letters of other groups and of later redrives, so that they are not parsed.
     pub(crate) fn retain_wanted(&mut self, job: &RedriveJob, letters: &mut Vec<Stored>) {
-        let is_crowded = self.is_crowded();
         let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return };
         letters.retain(|letter| {
             let (at, group) = (letter.offset, letter.record.group());
             owned.index.unread_upto(group).is_some_and(|upto| at <= upto)
-                && owned.queues.stays_for(&job.scan, group, at, is_crowded)
+                && owned.queues.stays_for(&job.scan, group, at, job.is_crowded)
         });
     }
 
@@ -286,9 +298,8 @@ impl DeadLetterState {
 
     /// The job has read everything below `position` that its log still has.
     pub(crate) fn advance_scan(&mut self, job: &mut RedriveJob, position: Offset) {
-        let is_crowded = self.is_crowded();
         if let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) {
-            owned.queues.advance(&mut job.scan, position, is_crowded, &mut owned.index);
+            owned.queues.advance(&mut job.scan, position, job.is_crowded, &mut owned.index);
         }
     }
 
@@ -322,6 +333,7 @@ impl RedriveJob {
             key: Arc::clone(&owned.index.key),
             earlier: EarlierLetters::default(),
             moved: HashMap::new(),
+            is_crowded: false,
             scan,
             waiting: Vec::new(),
         }
