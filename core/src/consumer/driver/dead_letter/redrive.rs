@@ -20,7 +20,7 @@ use crate::{Error, ErrorKind};
 
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
-/// Turns are quick if this many letters are finished in this time.
+/// Turns are quick if at least this many letters are finished in this time, and twice as many as there are open turns.
 const QUICK: (u64, Duration) = (100, Duration::from_millis(5));
 /// The pause between writes of redrive results, as a multiple of the last write's duration, up to the commit interval.
 /// Each write stalls redrives until the listener has read it, because a new record could be an operator's command.
@@ -52,7 +52,7 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
             ScanStep::Wait => engine.changed.changed(&mut seen).await,
             ScanStep::Read(from) => match read(engine, &mut job, from).await {
                 Ok(next) => {
-                    job.is_crowded = !await_quick_turns(engine).await;
+                    job.is_crowded = job.is_crowded || !await_quick_turns(engine).await;
                     engine.update(|state, effects| {
                         state.dead_letters().advance_scan(&mut job, next);
                         effects.wake_driver = true;
@@ -73,12 +73,14 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
 /// Returns true once the queues are short, and false if the turns are too slow to wait for. A scan that ran ahead of quick
 /// turns would leave letters in the log, and reading those again takes longer than the turns.
 async fn await_quick_turns(engine: &Engine) -> bool {
-    let mut enough = 0;
+    let (mut enough, mut was_slow) = (0, false);
     while let Some(backlog) = engine.locked(|state| state.dead_letters().redrive_backlog()) {
-        if backlog.finished < enough && !backlog.awaits_listener {
+        let is_slow = backlog.finished < enough && !backlog.awaits_listener;
+        // Once may be a preemption.
+        if std::mem::replace(&mut was_slow, is_slow) && is_slow {
             return false;
         }
-        enough = backlog.finished + QUICK.0;
+        enough = backlog.finished + QUICK.0.max(2 * backlog.open as u64);
         sleep(engine, QUICK.1).await;
     }
     true

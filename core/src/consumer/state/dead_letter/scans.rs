@@ -37,7 +37,7 @@ pub(crate) struct RedriveJob {
     pub(crate) earlier: EarlierLetters,
     /// The other partitions of the keys that resizes have moved, by the offset of a letter in the last read.
     pub(crate) moved: HashMap<Offset, Vec<Partition>>,
-    /// The workers do not keep up with the reads, so groups leave the scan once they hold their share.
+    /// The workers have fallen behind this scan, so groups leave the scan once they hold their share.
     pub(crate) is_crowded: bool,
     scan: Scan,
     /// The groups of a first scan, while all of them have an open turn.
@@ -57,6 +57,7 @@ pub(crate) enum ScanStep {
 #[derive(Clone, Copy)]
 pub(crate) struct RedriveBacklog {
     pub(crate) finished: u64,
+    pub(crate) open: usize,
     /// No turn starts meanwhile, however quick they are.
     pub(crate) awaits_listener: bool,
 }
@@ -191,6 +192,7 @@ impl DeadLetterState {
         let held = self.indexes.values().fold(Budget::ZERO, |sum, it| sum.plus(it.queues.held()));
         equal_part(2).minus(held).is_spent().then(|| RedriveBacklog {
             finished: self.letters_finished,
+            open: self.open_turns(),
             awaits_listener: self.unread.iter().any(|it| it.is_any()),
         })
     }
