@@ -24,7 +24,7 @@ mod turns;
 
 const PARTITIONS: usize = 3;
 const BODIES_MAX: usize = 3;
-const DIVERTED_MAX: usize = 64;
+const DIVERTED_MAX: usize = 4096;
 const STEPS_PER_SEED: u64 = 1_000;
 
 #[test]

@@ -92,6 +92,12 @@ impl World {
         let head = &group.waiting[0];
         let most = match group.hold {
             _ if head.diverted || matches!(name, Name::Loose(..)) => 1,
+            // Near the limit of the progress, a divert is halved.
+            Some(_) if self.progress_bytes_max.is_some() => {
+                let all = group.waiting.len().min(DIVERTED_MAX);
+                let halves = std::iter::successors(Some(all), |count| Some(count / 2));
+                halves.take_while(|count| *count >= turn.records().len()).last().unwrap_or(all)
+            }
             Some(_) => DIVERTED_MAX,
             None => self.turn_max,
         };

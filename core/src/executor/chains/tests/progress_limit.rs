@@ -171,7 +171,7 @@ fn a_turn_of_several_records_is_cut_to_what_fits() {
 
 #[test]
 fn a_held_group_is_moved_away_only_as_far_as_there_is_room() {
-    for (ranges, moved) in [(4, 4), (3, 1)] {
+    for (ranges, moved) in [(8, 4), (7, 2), (4, 2), (3, 1)] {
         let mut bench = limited(room_for(ranges), &[]);
         bench.chains.hold(&scope(0, "a"), Some(Hold::Parked));
         let records = (0..5).map(|n| stored(BASE + n, Some(if n == 0 { "b" } else { "a" }), 1));
