@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .processes import WAIT_S, wait_until
+from .processes import WAIT_S, Process, wait_until
 from .proxy import Proxy
 from .run import Run
 from .servers import ADMIN, Kafka, unique
@@ -46,7 +46,7 @@ class Zones(Kafka):
         self.link = Proxy([controller, replication[REMOTE]], is_kafka=False)
         run.stack.callback(self.link.close)
         super().__init__({self.VARIABLE: ",".join(f"127.0.0.1:{port}" for port in self.ports.values())})
-        brokers = []
+        self._brokers: list[Process] = []
         for node, port in self.ports.items():
             data = run.folder / f"node-{node}"
             shutil.copytree(libs.parent / "format", data)
@@ -65,8 +65,8 @@ class Zones(Kafka):
             }
             properties = run.folder / f"node-{node}.properties"
             properties.write_text("".join(f"{name}={value}\n" for name, value in own.items()) + SETTINGS)
-            brokers.append(run.start([*broker_command(libs), str(properties)]))
-        wait_until(lambda: all("Kafka Server started" in it.errors() for it in brokers), "both brokers", START_S, 0.5)
+            self._brokers.append(run.start([*broker_command(libs), str(properties)]))
+        wait_until(lambda: self._have_logged("Kafka Server started"), "both brokers", START_S, 0.5)
         wait_until(lambda: len(self._admin.list_topics(timeout=WAIT_S).brokers) == 2, "both brokers", poll_s=0.5)
         # A search for a coordinator would create it too, but librdkafka can abort the process if that fails.
         self.create(OFFSETS, 2, {"cleanup.policy": "compact"})
@@ -81,7 +81,12 @@ class Zones(Kafka):
             name = unique("open-")
         self._admin.create_topics([ADMIN.NewTopic(name, partitions)], operation_timeout=WAIT_S)[name].result()
         wait_until(lambda: self.is_in_sync(name), f"the leaders of {name}")
+        # Only one broker has answered that, and the other may learn of the topic later.
+        wait_until(lambda: self._have_logged(f"Created log for partition {name}-0 "), f"{name} on both brokers")
         return name
+
+    def _have_logged(self, text: str) -> bool:
+        return all(text in broker.errors() for broker in self._brokers)
 
 
 def broker_command(libs: Path) -> list[str]:
