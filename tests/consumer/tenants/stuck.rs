@@ -114,7 +114,7 @@ fn tenants_that_are_paused_one_after_another_share_a_limited_progress() {
 fn in_an_outage_of_all_tenants_they_share_the_probes_and_each_recovers_by_itself() {
     let site = site(1);
     site.add(0..200, "failing", 0..3, 2);
-    site.run(site.guarded(), async |handle| {
+    site.run(site.guarded().seed(1), async |handle| {
         site.sleep(10_000).await;
         let before = site.started();
         site.sleep(600_000).await;
