@@ -1,4 +1,4 @@
-//! The commands of the CLI.
+//! The commands of the CLI that move records.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
@@ -13,11 +13,10 @@ use crate::Feature;
 use crate::bare::{self, Writer};
 use crate::input::numbers;
 use crate::meter::{Meter, Timing};
-use crate::site::{Amount, Backend, Case};
+use crate::site::{Amount, Case};
 
 /// The CLI's default with `--http`.
 const CONCURRENCY: usize = 64;
-const OWN_LOGS: &[Backend] = &[Backend::File, Backend::Postgres];
 
 pub(crate) const FEATURES: &[Feature] = &[
     Feature::new("cli-send", send, bare_send),
@@ -29,18 +28,10 @@ pub(crate) const FEATURES: &[Feature] = &[
     ),
     Feature::new("cli-http", push, bare_push),
     Feature::new("cli-exec", exec, bare_exec),
-    Feature::timed("cli-init", |case| last_of(case, &["init LOG SUBSCRIPTION"])),
-    Feature::timed("cli-status", |case| after_consume(case, "status LOG SUBSCRIPTION")),
-    Feature::timed("cli-explain", |case| after_consume(case, "explain LOG t0/0 SUBSCRIPTION")),
-    Feature::timed("cli-seek", |case| {
-        after_consume(case, "seek LOG SUBSCRIPTION --to earliest --execute")
-    }),
-    Feature::timed("cli-retention", |case| last_of(case, &["retention LOG"])).on(OWN_LOGS),
-    Feature::timed("cli-verify", |case| last_of(case, &["verify LOG"])).on(&[Backend::File]),
 ];
 
 /// In `line`, `LOG` stands for the URL, and `SUBSCRIPTION` for that option with this name.
-fn command(case: &Case, line: &str, url: &str, name: &str) -> Result<Command> {
+pub(crate) fn command(case: &Case, line: &str, url: &str, name: &str) -> Result<Command> {
     let mut command = Command::new(case.cli()?);
     for word in line.split(' ') {
         match word {
@@ -52,23 +43,12 @@ fn command(case: &Case, line: &str, url: &str, name: &str) -> Result<Command> {
     Ok(command)
 }
 
-fn run(command: &mut Command) -> Result<Timing> {
+pub(crate) fn run(command: &mut Command) -> Result<Timing> {
     Timing::of(|| {
         let output = command.stdout(Stdio::null()).output().context("cannot run the CLI")?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     })
-}
-
-/// Runs the lines with one subscription, and returns the time of the last.
-fn last_of(case: &Case, lines: &[&str]) -> Result<Timing> {
-    let (url, name) = (&case.source(Amount::All)?.url, case.new_name());
-    let timings = lines.iter().map(|line| run(&mut command(case, line, url, &name)?));
-    timings.collect::<Result<Vec<_>>>()?.pop().context("no line")
-}
-
-fn after_consume(case: &Case, line: &str) -> Result<Timing> {
-    last_of(case, &["consume LOG SUBSCRIPTION --until-end", line])
 }
 
 fn json_lines(case: &Case) -> Result<NamedTempFile> {

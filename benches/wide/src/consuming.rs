@@ -1,12 +1,12 @@
 //! The consumer's interfaces, outputs, parking and redrives.
 
 use std::future::ready;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::future::try_join;
-use futures::{TryFutureExt, TryStreamExt};
-use procession::{AnyLog, Bulk, ConsumerBuilder, Failure, Letters, Output, Policy, Turn};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
+use procession::{AnyLog, Bulk, ConsumerBuilder, Failure, Letters, Output, Policy, Record, Turn};
 
 use crate::meter::{Meter, Timing};
 use crate::site::{Amount, Backend, Case, exceeds};
@@ -20,6 +20,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature::new("window", window, bare::read),
     Feature::new("tenants", tenants, bare::read),
     Feature::new("emit", |case| emit(case, |it| it), bare::copy),
+    Feature::timed("emit-delay", delay_beside_hot_key),
     Feature::new("exactly_once", |case| emit(case, ConsumerBuilder::exactly_once), bare::copy)
         .on(&[Backend::Postgres, Backend::Kafka]),
     Feature::new("park", park, bare::copy),
@@ -91,6 +92,44 @@ fn emit(case: &Case, set: fn(ConsumerBuilder) -> ConsumerBuilder) -> Result<Timi
     })
 }
 
+/// From a send to its turn, at the 99th percentile, while another key emits 500 records a second.
+fn delay_beside_hot_key(case: &Case) -> Result<Timing> {
+    let (source, output) = (case.warm_target()?, Output::new(case.warm_target()?));
+    let (ran, mut runs) = futures::channel::mpsc::unbounded();
+    case.block_on(async {
+        let builder = source.subscribe_for_production(case.new_name()).await?;
+        let consumer = builder.output(&output).build()?;
+        let (handle, producer) = (consumer.handle(), source.producer());
+        let run = consumer.run(move |turn| {
+            if turn.payload() != b"hot" {
+                let _ = ran.unbounded_send((turn.payload().to_vec(), Instant::now()));
+            }
+            ready(turn.emit(&output, turn.record().original()))
+        });
+        let send = async {
+            // The source's first record shows that the consumer has started.
+            runs.next().await;
+            let (mut ticks, mut sent) =
+                (tokio::time::interval(Duration::from_millis(10)), Vec::new());
+            for number in 0..500 {
+                ticks.tick().await;
+                let hot = std::iter::repeat_n(Record::new("hot", "hot"), 5);
+                let other = Record::new(number.to_string(), number.to_string());
+                sent.push((Instant::now(), producer.send_many(hot.chain([other]))));
+            }
+            let mut delays = Vec::new();
+            for _ in &sent {
+                let (number, at) = runs.next().await.context("records are missing")?;
+                delays.push(at - sent[str::from_utf8(&number)?.parse::<usize>()?].0);
+            }
+            handle.shutdown().await;
+            delays.sort_unstable();
+            Ok(Timing { start: Duration::ZERO, work: delays[delays.len() * 99 / 100] })
+        };
+        Ok(try_join(run.err_into::<anyhow::Error>(), send).await?.1)
+    })
+}
+
 /// The first record of each key fails, and the others follow it.
 async fn park_all(
     builder: ConsumerBuilder,
@@ -107,29 +146,38 @@ async fn park_all(
     meter.until(end)
 }
 
-fn park_log(case: &Case) -> Result<AnyLog> {
+/// Its URL, and the log.
+fn park_log(case: &Case) -> Result<(String, AnyLog)> {
     let url = case.target(&case.new_name())?;
-    case.block_on(async { Ok(AnyLog::open(url).await?) })
+    let log = case.block_on(async { Ok(AnyLog::open(&url).await?) })?;
+    Ok((url, log))
 }
 
 fn park(case: &Case) -> Result<Timing> {
-    let (parked, records) = (park_log(case)?, case.items(Amount::All).len());
+    let (parked, records) = (park_log(case)?.1, case.items(Amount::All).len());
     subscribed(case, Amount::All, async |builder, meter| {
         park_all(builder, &parked, meter, records).await
     })
 }
 
-fn redrive(case: &Case) -> Result<Timing> {
-    let (parked, source, name) = (park_log(case)?, case.source(Amount::All)?, case.new_name());
-    let subscribe =
-        async |log: &AnyLog| anyhow::Ok(log.subscribe_for_production(&*name).await?.until_end());
+/// Parks the whole source under this subscription.
+pub(crate) fn parked(case: &Case, name: &str) -> Result<(String, AnyLog)> {
+    let ((url, parked), source) = (park_log(case)?, case.source(Amount::All)?);
     case.with_log(&source.url, async |log| {
-        park_all(subscribe(log).await?, &parked, Meter::start(0), source.records).await
+        let builder = log.subscribe_for_production(name).await?.until_end();
+        park_all(builder, &parked, Meter::start(0), source.records).await
     })?;
+    Ok((url, parked))
+}
+
+fn redrive(case: &Case) -> Result<Timing> {
+    let (source, name) = (case.source(Amount::All)?, case.new_name());
+    let (_, parked) = parked(case, &name)?;
     case.with_log(&source.url, async |log| {
         Letters::new(parked.clone()).redrive_all().await?;
-        let builder = subscribe(log).await?.on_exhausted(Policy::park(parked.clone()));
+        let builder = log.subscribe_for_production(name).await?.until_end();
         let meter = Meter::start(source.records);
+        let builder = builder.on_exhausted(Policy::park(parked.clone()));
         builder.run(move |turn| ready(see(meter, &turn))).await?;
         meter.timing()
     })

@@ -5,14 +5,18 @@
 mod bare;
 mod cli;
 mod consuming;
+mod distance;
 mod input;
 mod meter;
+mod operating;
 mod sending;
 mod site;
 mod sql;
 mod table;
 #[path = "../../scale/src/topic.rs"]
 mod topic;
+
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
@@ -36,6 +40,9 @@ struct Args {
     /// A figure is the median of this many runs
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     runs: u8,
+    /// Delay each response of the Kafka broker by this many milliseconds
+    #[arg(long)]
+    round_trip: Option<u64>,
     #[command(flatten)]
     servers: Servers,
 }
@@ -66,11 +73,16 @@ impl Feature {
 }
 
 fn features() -> impl Iterator<Item = &'static Feature> {
-    [sending::FEATURES, consuming::FEATURES, sql::FEATURES, cli::FEATURES].into_iter().flatten()
+    [sending::FEATURES, consuming::FEATURES, sql::FEATURES, cli::FEATURES, operating::FEATURES]
+        .into_iter()
+        .flatten()
 }
 
 fn main() -> Result<()> {
-    let args = Args::parse();
+    let mut args = Args::parse();
+    if let Some(time) = args.round_trip.map(Duration::from_millis) {
+        args.servers.brokers = distance::delay(&args.servers.brokers, time)?;
+    }
     let is_chosen =
         |name| args.features.is_empty() || args.features.iter().any(|chosen| chosen == name);
     let mut rows = Vec::new();

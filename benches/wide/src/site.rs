@@ -29,7 +29,7 @@ pub(crate) enum Backend {
 pub(crate) struct Servers {
     /// Kafka bootstrap servers. The subscriptions' own topics stay there
     #[arg(long, env = "PROCESSION_KAFKA")]
-    brokers: String,
+    pub(crate) brokers: String,
     /// A URL with the right to create databases
     #[arg(long, env = "PROCESSION_POSTGRES")]
     postgres: String,

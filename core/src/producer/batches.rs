@@ -1,4 +1,4 @@
-//! Divides the records of `send_many` and `send_prefix` into batches.
+//! Divides the records of `send_many` into batches.
 
 use std::time::SystemTime;
 
@@ -6,14 +6,12 @@ use super::queue::Caller;
 use super::tracking::Tracking;
 use super::{Producer, SendingMany, bytes_in_flight};
 use crate::log::Batch;
-use crate::types::{AbsentKey, OneOrMany, Partition, Record, Timestamp};
+use crate::types::{AbsentKey, Budget, OneOrMany, Partition, Record, Timestamp};
 
 /// `send_many` appends batches of at most this many bytes and records. A log can then write one while the
 /// next is prepared, and other senders wait only briefly for its lock.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
-const BATCH_RECORDS_MAX: usize = 1024;
-/// `send_prefix` adds no record beyond this size.
-const PREFIX_BYTES: u64 = 4 << 20;
+const BATCH_RECORDS_MAX: u64 = 1024;
 
 /// The records of `send_many` that are not routed and appended yet.
 #[derive(Default)]
@@ -32,8 +30,32 @@ impl Producer {
         records: &mut dyn Iterator<Item = Record>,
         last: Caller,
     ) -> SendingMany {
-        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
         let bytes_max = self.shared.queue.bytes_max().min(BATCH_BYTES_MAX);
+        self.send_in_batches_of(Budget::new(BATCH_RECORDS_MAX, bytes_max), records, last)
+    }
+
+    /// Sends a batch of a [`Page`](crate::Page) in one append.
+    #[doc(hidden)]
+    pub fn send_undivided(&self, records: impl IntoIterator<Item = Record>) -> SendingMany {
+        self.send_in_batches_of(Budget::MAX, &mut records.into_iter(), Caller::Async)
+    }
+
+    /// Whether one such append leaves no gap among records with the key of this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sends_without_gaps(&self, record: &Record) -> bool {
+        (record.key().is_some() || self.shared.absent_key == AbsentKey::Serial)
+            && self.shared.log.appends_without_gaps()
+            && !self.sends_singly()
+    }
+
+    fn send_in_batches_of(
+        &self,
+        max: Budget,
+        records: &mut dyn Iterator<Item = Record>,
+        last: Caller,
+    ) -> SendingMany {
+        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
         let singly = self.sends_singly();
         while let Some(record) = records.next() {
             if singly || self.is_refused(&record) {
@@ -43,12 +65,12 @@ impl Producer {
             }
             let (record, tracking) = self.track(record);
             let bytes = bytes_in_flight(&record);
-            if batch.bytes + bytes > bytes_max || batch.records.len() == BATCH_RECORDS_MAX {
+            if batch.bytes + bytes > max.bytes || batch.records.len() as u64 == max.records {
                 self.append_batch(&mut batch, Caller::Async, &mut sending);
             }
             if batch.records.is_empty() {
-                let expected = (records.size_hint().0 as u64).min(bytes_max / bytes) as usize;
-                batch.records.reserve(expected.min(BATCH_RECORDS_MAX) + 1);
+                let expected = (records.size_hint().0 as u64).min(max.bytes / bytes);
+                batch.records.reserve(expected.min(max.records) as usize + 1);
             }
             let now = || *batch.time.get_or_insert_with(|| SystemTime::now().into());
             let record = self.prepare(record, now);
@@ -57,37 +79,6 @@ impl Producer {
             batch.bytes += bytes;
         }
         self.append_batch(&mut batch, last, &mut sending);
-        sending
-    }
-
-    /// Sends as many of the first records as the log takes in one append without a gap, and at least one. They have
-    /// one key. For the spool.
-    #[doc(hidden)]
-    pub fn send_prefix(&self, records: impl IntoIterator<Item = Record>) -> SendingMany {
-        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
-        let (log, now) = (&self.shared.log, SystemTime::now().into());
-        let record_bytes_max = log.info().record_bytes_max;
-        let singly = self.sends_singly() || !log.appends_without_gaps();
-        for record in records {
-            if batch.records.first().is_some_and(|(_, first)| first.key() != record.key()) {
-                break;
-            }
-            if singly || record.key().is_none() && self.shared.absent_key != AbsentKey::Serial {
-                sending.push_one(self.send(record));
-                break;
-            }
-            let (record, tracking) = self.track(record);
-            let record = self.prepare(record, || now);
-            // The log may store the records behind one that is too large.
-            let fits = record.size_bytes() <= record_bytes_max;
-            batch.bytes += bytes_in_flight(&record);
-            batch.records.push((Partition::new(0), record));
-            batch.tracking.push(tracking);
-            if !fits || batch.bytes >= PREFIX_BYTES {
-                break;
-            }
-        }
-        self.append_batch(&mut batch, Caller::Async, &mut sending);
         sending
     }
 

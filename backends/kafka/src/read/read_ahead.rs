@@ -79,12 +79,13 @@ impl ReadAhead {
     }
 
     /// Whether a run that no read waits for holds an equal part of the limit. If it grew further, the runs of callers
-    /// that read in turn would displace each other before they are read.
+    /// that read in turn, or of the partitions of one read, would displace each other before they are read.
     pub(super) fn has_its_part(&self, partition: Partition) -> bool {
         let part = BYTES_MAX / (self.current.len() + self.earlier.len() + 1);
         self.current
             .get(&partition)
-            .is_some_and(|run| !run.is_wanted && run.bytes >= part.max(PART_MIN))
+            // A read that waits takes each record at once, so its run has only the newest.
+            .is_some_and(|run| run.records.len() > 1 && run.bytes >= part.max(PART_MIN))
     }
 
     /// The current runs that are not part of the latest read.

@@ -26,11 +26,14 @@ fn main() -> Result<(), Error> {
         let mut consumer =
             log.subscribe(args.need("group")).concurrency(args.num("concurrency", 100) as usize);
         let name = if args.has("slots") { "procession-slots" } else { "procession" };
-        let name = if args.has("output") { "procession-exactly-once" } else { name };
+        let name = if args.has("exactly-once") { "procession-exactly-once" } else { name };
         let mut output = None;
         if let Some(topic) = args.get("output") {
             let log = KafkaLog::connect(args.need("brokers"), topic).await?;
-            consumer = consumer.output(output.insert(Output::new(log))).exactly_once();
+            consumer = consumer.output(output.insert(Output::new(log)));
+        }
+        if args.has("exactly-once") {
+            consumer = consumer.exactly_once();
         }
         let has_bound = args.has("slots") && !args.has("default-slots");
         let batches = (has_bound && args.num("work-us", 0) > 0).then(Batches::default);

@@ -1,38 +1,22 @@
 //! Appends outputs before the progress that covers them, when the store cannot commit both together.
 
-use std::collections::HashSet;
-
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{Snapshot, Unsent};
-use crate::log::{Batch, Outcome};
+use crate::log::Batch;
 use crate::sync::{Mutex, lock};
-use crate::types::{Claim, Partition};
-use crate::{Blame, Error};
-
-/// The size of one append. A larger one could fill the log's queue, which would refuse records from its middle.
-const RECORDS_MAX: usize = 4096;
-const BYTES_MAX: usize = 4 << 20;
+use crate::types::Claim;
+use crate::{Blame, Error, Page};
 
 /// What has become of one claim's records.
 #[derive(Default)]
 struct Sent {
     stored: Vec<bool>,
     refused: Vec<(usize, Error)>,
-    /// The last record that was refused in a batch. Those up to it are sent singly even after a refusal, so that one
-    /// repeat of the claim covers them all.
-    last_suspect: Option<usize>,
-    /// The refused records and their successors.
-    withheld: HashSet<usize>,
     failure: Option<Error>,
 }
 
-impl Sent {
-    fn sends(&self, position: usize) -> bool {
-        self.failure.is_none()
-            && (self.refused.is_empty()
-                || Some(position) <= self.last_suspect && !self.withheld.contains(&position))
-    }
-}
+/// The index of a claim, and the position of a record among its unsent ones.
+type At = (usize, usize);
 
 /// Removes the snapshots of claims that have records left, which the next commit sends again. Meanwhile `appending` has
 /// the number of the log that it waits for.
@@ -47,17 +31,12 @@ pub(super) async fn send(
     // Dead-letter logs come last, so that a redrive is recorded as finished only after its outputs.
     for log in 0..engine.config.output_logs.len() {
         *lock(appending) = Some(log);
-        append(engine, log, RECORDS_MAX, unsent, &mut sent).await;
-        // A log may refuse a whole batch for one record, without saying which.
-        append(engine, log, 1, unsent, &mut sent).await;
-        for sent in &mut sent {
-            sent.last_suspect = None;
-        }
+        append(engine, log, unsent, &mut sent).await;
     }
     *lock(appending) = None;
     let mut result = Ok(());
     for (&Unsent { claim, .. }, sent) in unsent.iter().zip(sent) {
-        let Sent { stored, refused, failure, .. } = sent;
+        let Sent { stored, refused, failure } = sent;
         if stored.contains(&false) {
             snapshots.retain(|snapshot| snapshot.claim != claim);
         }
@@ -81,71 +60,59 @@ pub(super) fn reclaim(engine: &Engine, claim: Claim, cause: &Error, refused: Vec
     engine.notify_cancelled();
 }
 
-/// Appends the records for one log that are not stored yet, in their order. A claim that has failed sends no more.
-async fn append(
+/// Appends the records for one log in their order. A claim sends no page after one that it has not stored whole.
+async fn append(engine: &Engine, log: usize, unsent: &[Unsent], sent: &mut [Sent]) {
+    let emitted = |&(claim, position): &At| &unsent[claim].records[position];
+    let round = |&(claim, position): &At| unsent[claim].places[position].round;
+    let positions = |claim: usize| (0..unsent[claim].records.len()).map(move |it| (claim, it));
+    let mut all = Vec::from_iter((0..unsent.len()).flat_map(positions));
+    all.retain(|at| emitted(at).log == log);
+    all.sort_by_key(round);
+    for mut rest in all.chunk_by(|a, b| round(a) == round(b)) {
+        while let len @ 1.. = Page::len_of(rest.iter().map(|at| &emitted(at).record)) {
+            let mut page = rest[..len].to_vec();
+            page.retain(|&(claim, _)| {
+                sent[claim].failure.is_none() && sent[claim].refused.is_empty()
+            });
+            append_page(engine, log, &page, unsent, sent).await;
+            rest = &rest[len..];
+        }
+    }
+}
+
+/// Finds all refused records of the page, so that one repeat of a claim covers them.
+async fn append_page(
     engine: &Engine,
     log: usize,
-    records_max: usize,
+    rows: &[At],
     unsent: &[Unsent],
     sent: &mut [Sent],
 ) {
-    let all = unsent.iter().enumerate().flat_map(|(claim, unsent)| {
-        unsent.records.iter().enumerate().map(move |(position, it)| (claim, position, it))
+    let (target, info) = (&engine.config.output_logs[log], engine.config.output_logs[log].info());
+    let lanes = rows.iter().map(|&(claim, position)| {
+        let Unsent { places, records, .. } = &unsent[claim];
+        ((claim, places[position].lane), &records[position].record)
     });
-    let mut rest: Vec<_> = all
-        .filter(|(claim, position, it)| it.log == log && !sent[*claim].stored[*position])
-        .collect();
-    // What follows a record that was not stored must be sent again behind it.
-    let mut broken: HashSet<(usize, Partition)> = HashSet::new();
-    let target = &engine.config.output_logs[log];
-    let round = |claim: usize, position: usize| unsent[claim].rounds[position];
-    rest.sort_by_key(|it| round(it.0, it.1));
-    while !rest.is_empty() {
+    // In a log that leaves gaps, the rounds have already separated the records that depend on each other.
+    let mut page = Page::new(lanes, true, info.record_bytes_max);
+    while let Some(mut batch) = page.next_batch().or_else(|| page.next_suspects()) {
         let owns = |it: &Unsent| engine.locked(|state| state.assignment().owns(it.claim));
         let owned: Vec<_> = unsent.iter().map(owns).collect();
-        rest.retain(|&(claim, position, it)| {
-            owned[claim] && sent[claim].sends(position) && !broken.contains(&(claim, it.partition))
-        });
-        let mut bytes = 0;
-        let fitting = rest.iter().take(records_max).take_while(|&&(claim, position, emitted)| {
-            let before = bytes;
-            bytes += emitted.record.size_bytes();
-            before < BYTES_MAX && round(claim, position) == round(rest[0].0, rest[0].1)
-        });
-        let records: Vec<_> = fitting.map(|(.., it)| (it.partition, it.record.clone())).collect();
-        let count = records.len();
-        if count == 0 {
-            return;
+        batch.retain(|&index| owned[rows[index].0] && sent[rows[index].0].failure.is_none());
+        if batch.is_empty() {
+            continue;
         }
+        let records = batch.iter().map(|&index| &unsent[rows[index].0].records[rows[index].1]);
+        let records = Batch::many(records.map(|it| (it.partition, it.record.clone())));
         // The log's default for receipts may be lower, and progress passes the records on these receipts.
-        let batch = Batch { durability: Some(target.info().delivers), ..Batch::many(records) };
-        let outcomes = target.append(batch).await;
-        // The neighbours of a refused record may get any error, and would get it again with every retry.
-        let blame = |error: &Error| error.blame(count == 1);
-        let has_refusal = outcomes
-            .iter()
-            .any(|it| matches!(it, Outcome::Refused(_, error) if blame(error) != Blame::Other));
-        for ((claim, position, emitted), outcome) in rest.drain(..count).zip(outcomes) {
-            let (sent, lane) = (&mut sent[claim], (claim, emitted.partition));
-            match outcome {
-                Outcome::Stored(_) => sent.stored[position] = !broken.contains(&lane),
-                Outcome::Refused(..) if sent.withheld.contains(&position) => {}
-                Outcome::Refused(_, error) if blame(&error) == Blame::Record => {
-                    let claim = unsent[claim].claim;
-                    sent.withheld.insert(position);
-                    sent.withheld.extend(engine.locked(|it| it.output_successors(claim, position)));
-                    sent.refused.push((position, error));
-                }
-                Outcome::Refused(_, error) if blame(&error) == Blame::Batch => {
-                    broken.insert(lane);
-                    sent.last_suspect = sent.last_suspect.max(Some(position));
-                }
-                Outcome::Refused(_, error) | Outcome::Unknown(error) => {
-                    broken.insert(lane);
-                    if !has_refusal {
-                        sent.failure.get_or_insert(error);
-                    }
-                }
+        let outcomes = target.append(Batch { durability: Some(info.delivers), ..records }).await;
+        let results = outcomes.into_iter().map(|outcome| outcome.blame(batch.len() == 1));
+        for (index, result) in page.settle(&batch, results) {
+            let (sent, position) = (&mut sent[rows[index].0], rows[index].1);
+            match result {
+                Ok(()) => sent.stored[position] = true,
+                Err((Blame::Record, error)) => sent.refused.push((position, error)),
+                Err((_, error)) => _ = sent.failure.get_or_insert(error),
             }
         }
     }

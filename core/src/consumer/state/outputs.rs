@@ -36,12 +36,20 @@ pub(super) struct Outputs {
 pub(crate) struct Unsent {
     pub(crate) claim: Claim,
     pub(crate) records: Vec<Emitted>,
-    /// The round of each record.
-    pub(crate) rounds: Vec<u32>,
+    pub(crate) places: Vec<Place>,
+}
+
+/// What an unsent record must wait for.
+#[derive(Clone, Copy)]
+pub(crate) struct Place {
+    /// See [`Rounds`].
+    pub(crate) round: u32,
+    /// The records of a claim with the same lane keep their order.
+    pub(crate) lane: Option<Mark>,
 }
 
 /// A position in the order in which records are queued.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Mark(u64);
 
 struct Open {
@@ -55,7 +63,8 @@ struct Open {
 struct Queue {
     records: Vec<Queued>,
     rounds: Rounds,
-    by_group: HashMap<Option<GroupKey>, u64>,
+    /// The number of each group's records, and its lane.
+    by_group: HashMap<Option<GroupKey>, (u64, Mark)>,
     /// Each is durable once the records before its mark are.
     controls: VecDeque<(Mark, ControlWrite)>,
 }
@@ -71,6 +80,7 @@ struct Queued {
 struct Origin {
     source: Source,
     group: Option<GroupKey>,
+    lane: Mark,
     is_redriven: bool,
 }
 
@@ -168,9 +178,12 @@ impl Outputs {
         }
         let group = group.as_ref().map(GroupKey::detached);
         let queue = self.queues.entry(claim.partition).or_default();
-        *queue.by_group.entry(group.clone()).or_default() += outputs.len() as u64;
+        let (count, lane) = queue.by_group.entry(group.clone()).or_insert((0, self.next));
+        *count += outputs.len() as u64;
+        let lane = *lane;
         for Buffered { emitted, source } in outputs {
-            let origin = Origin { source, group: group.clone(), is_redriven: turn.is_redrive() };
+            let origin =
+                Origin { source, group: group.clone(), lane, is_redriven: turn.is_redrive() };
             self.push(claim.partition, emitted, Some(origin));
         }
         Closed::Queued
@@ -200,27 +213,13 @@ impl Outputs {
     }
 
     /// A copy of the partition's queue. Until it is released, only [`stored`](Self::stored) changes these positions.
-    pub(super) fn unsent(&self, claim: Claim) -> Unsent {
-        let (records, rounds) =
-            self.records(claim.partition).iter().map(|it| (it.emitted.clone(), it.round)).unzip();
-        Unsent { claim, records, rounds }
-    }
-
-    /// The positions of the records that must not be sent if the one at `position` is refused: the later ones of its
-    /// group, and the control records that may finish it.
-    pub(super) fn successors(
-        &self,
-        partition: PartitionId,
-        position: usize,
-        order: Order,
-    ) -> Vec<usize> {
-        let records = self.records(partition);
-        let group = |position: usize| Some(&records.get(position)?.origin.as_ref()?.group);
-        let is_successor = |later: &usize| match (group(position), group(*later)) {
-            (Some(refused), Some(other)) => order == Order::PerPartition || refused == other,
-            _ => true,
+    pub(super) fn unsent(&self, claim: Claim, order: Order) -> Unsent {
+        let copy = |it: &Queued| {
+            let origin = it.origin.as_ref().filter(|_| order != Order::PerPartition);
+            (it.emitted.clone(), Place { round: it.round, lane: origin.map(|origin| origin.lane) })
         };
-        (position + 1..records.len()).filter(is_successor).collect()
+        let (records, places) = self.records(claim.partition).iter().map(copy).unzip();
+        Unsent { claim, records, places }
     }
 
     /// Removes the records at the positions that `is_stored`, and returns how many of them are outputs.
@@ -238,7 +237,7 @@ impl Outputs {
             let Some(Origin { group, .. }) = queued.origin else { continue };
             outputs += 1;
             match by_group.get_mut(&group) {
-                Some(count @ 2..) => *count -= 1,
+                Some((count @ 2.., _)) => *count -= 1,
                 _ => _ = by_group.remove(&group),
             }
         }
@@ -344,7 +343,7 @@ impl Outputs {
 
     pub(super) fn count_of(&self, scope: &Scope) -> u64 {
         let queue = self.queues.get(&scope.partition);
-        queue.and_then(|it| it.by_group.get(&scope.key)).copied().unwrap_or(0)
+        queue.and_then(|it| it.by_group.get(&scope.key)).map_or(0, |(count, _)| *count)
     }
 
     fn records(&self, partition: PartitionId) -> &[Queued] {

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::Shared;
 use procession_core::{
-    AbsentKey, Blame, BoxFuture, Error, ErrorKind, Failure, Log, Producer, Record, Stored, Turn,
+    AbsentKey, Appended, Blame, BoxFuture, Error, ErrorKind, Failure, Log, Page, Producer, Receipt,
+    Record, SendError, Stored, Turn,
 };
 
 use super::gate::Gate;
@@ -67,57 +68,48 @@ impl Target {
     }
 
     pub(super) async fn forward(&self, turn: &Turn) -> Result<(), Failure> {
-        let (records, started) = (turn.records(), Instant::now());
-        let (mut done, mut is_suspect) = (0, false);
-        while done < records.len() {
-            if done > 0 && started.elapsed() >= TURN_TIME {
-                return Err(Failure::partly_done(done as u32));
+        let connection =
+            lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
+        let (producer, log) = connection.clone().await.map_err(|error| {
+            self.disconnect(&connection);
+            Failure::unavailable(error)
+        })?;
+        let records = Vec::from_iter(turn.records().iter().map(Stored::original));
+        let (mut done, started) = (0, Instant::now());
+        while let rest @ [first, ..] = &records[done..] {
+            let run = &rest[..Page::len_of(rest.iter().take_while(|it| it.key() == first.key()))];
+            let is_gapless = producer.sends_without_gaps(first);
+            let lane = run.iter().map(|record| ((), record));
+            let mut page = Page::new(lane, is_gapless, log.info().record_bytes_max);
+            let gate = self.gate(&*log, first);
+            // Other turns share the log's batches, so a suspect is alone only behind the gate.
+            while let Some((batch, alone)) = (page.next_batch().map(|it| (it, false)))
+                .or_else(|| page.next_suspects().map(|it| (it, true)))
+            {
+                if done > 0 && started.elapsed() >= TURN_TIME {
+                    return Err(Failure::partly_done(done as u32));
+                }
+                let _inside = gate.enter(alone).await;
+                let sent = producer.send_undivided(batch.iter().map(|&it| run[it].clone())).await;
+                for (_, result) in page.settle(&batch, sent.into_iter().map(|it| blame(it, alone)))
+                {
+                    result.map_err(|it| self.failure(it, &connection).after_first(done as u32))?;
+                    done += 1;
+                }
             }
-            let (stored, result) = self.send(&records[done..], is_suspect).await;
-            done += stored;
-            // A suspect is sent again alone, so that the keys of the valid records of its batch are not parked.
-            is_suspect = match result {
-                Ok(()) => false,
-                Err((Blame::Batch, _)) => true,
-                Err((Blame::Record, error)) => {
-                    return Err(Failure::permanent(error).after_first(done as u32));
-                }
-                Err((Blame::Other, error)) => {
-                    return Err(Failure::unavailable(error).after_first(done as u32));
-                }
-            };
         }
         Ok(())
     }
 
-    /// Makes one append of the first of `records`. Returns how many are stored, and the first failure.
-    async fn send(&self, records: &[Stored], alone: bool) -> (usize, Result<(), (Blame, Error)>) {
-        let connection =
-            lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
-        let (producer, log) = match connection.clone().await {
-            Ok(connected) => connected,
-            Err(error) => {
-                self.disconnect(&connection);
-                return (0, Err((Blame::Other, error)));
-            }
-        };
-        let gate = self.gate(&*log, &records[0].original());
-        let _inside = gate.enter(alone).await;
-        let records = if alone { &records[..1] } else { records };
-        let results = producer.send_prefix(records.iter().map(Stored::original)).await;
-        let count = results.len();
-        // `Repeated` means stored, at an unknown offset.
-        let failure = results.into_iter().enumerate().find_map(|(index, result)| {
-            Some((index, result.err().filter(|error| error.kind() != ErrorKind::Repeated)?))
-        });
-        let Some((stored, error)) = failure else { return (count, Ok(())) };
-        let (refused, error) = error.into_parts();
-        let blame = refused.map_or(Blame::Other, |_| error.blame(alone));
-        // A closed or poisoned log stays unusable, and a new one may have new credentials.
-        if blame == Blame::Other && !error.is_retryable() && error.kind() != ErrorKind::Unknown {
-            self.disconnect(&connection);
+    fn failure(&self, (blame, error): (Blame, Error), connection: &Shared<Connecting>) -> Failure {
+        if blame == Blame::Record {
+            return Failure::permanent(error);
         }
-        (stored, Err((blame, error)))
+        // A closed or poisoned log stays unusable, and a new one may have new credentials.
+        if !error.is_retryable() && error.kind() != ErrorKind::Unknown {
+            self.disconnect(connection);
+        }
+        Failure::unavailable(error)
     }
 
     fn gate(&self, log: &dyn Log, record: &Record) -> Arc<Gate> {
@@ -134,4 +126,13 @@ impl Target {
     fn disconnect(&self, failed: &Shared<Connecting>) {
         lock(&self.connection).take_if(|current| current.ptr_eq(failed));
     }
+}
+
+fn blame(sent: Result<Receipt, SendError>, was_sent_alone: bool) -> Appended {
+    // `Repeated` means stored, at an unknown offset.
+    let Some(error) = sent.err().filter(|it| it.kind() != ErrorKind::Repeated) else {
+        return Ok(());
+    };
+    let (refused, error) = error.into_parts();
+    Err((refused.map_or(Blame::Other, |_| error.blame(was_sent_alone)), error))
 }

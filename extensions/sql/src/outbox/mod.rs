@@ -15,7 +15,6 @@ mod queue;
 mod quota;
 mod relay;
 mod round;
-mod schedule;
 mod scheduled;
 mod statement;
 mod status;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use procession_core::{
-    Batch, Blame, Error, ErrorKind, GroupKey, Log, OneOrMany, Outcome, Partition, Record, Stamp,
+    Batch, Blame, Error, ErrorKind, GroupKey, Log, OneOrMany, Outcome, Page, Partition, Record,
+    Stamp,
 };
 
-use super::schedule::Schedule;
 use crate::time::timeout;
 
 /// No further batch of a page starts after this time, so that a key with many records does not delay new rows.
@@ -65,39 +65,28 @@ impl Publisher {
         }
         let mut published = Published { stored: (0..done).collect(), ..Published::default() };
         let (rest, started, mut probes) = (&records[done..], Instant::now(), 0..probes_max);
-        let mut schedule = Schedule::new(rest.iter().map(Record::key), |key| {
-            self.suspects.remove(key.filter(|_| !self.suspects.is_empty())?)
-        });
-        // Only the first batch: if the log refuses it for one record, it would refuse the next for the same.
-        let mut extends = self.log.appends_without_gaps();
+        let lanes = rest.iter().map(|record| (record.key(), record));
+        let mut page = Page::new(lanes, self.log.appends_without_gaps(), info.record_bytes_max);
+        if !self.suspects.is_empty() {
+            page.restore_suspects(|index| self.suspects.remove(rest[index].key()?));
+        }
         while context.may_send() {
-            let mut batch =
-                (started.elapsed() < PAGE_TIME).then(|| schedule.next_batch()).flatten();
-            if let (true, Some(batch)) = (std::mem::take(&mut extends), &mut batch) {
-                schedule.extend(batch, |index| rest[index].size_bytes() <= info.record_bytes_max);
-            }
-            let probe = || probes.next().and_then(|_| schedule.next_suspects());
+            let batch = (started.elapsed() < PAGE_TIME).then(|| page.next_batch()).flatten();
+            let probe = || probes.next().and_then(|_| page.next_suspects());
             let Some(batch) = batch.or_else(probe) else { break };
             let sent = self.batch(batch.iter().map(|&index| &rest[index]));
-            let mut suspects = Vec::new();
-            for (&index, outcome) in batch.iter().zip(self.append(sent, context).await) {
-                if !schedule.on_outcome(index, matches!(outcome, Outcome::Stored(_))) {
-                    continue;
-                }
-                match outcome {
-                    Outcome::Stored(_) => published.stored.push(done + index),
-                    Outcome::Refused(_, error) => match error.blame(batch.len() == 1) {
-                        Blame::Record => published.refused.push((done + index, error)),
-                        Blame::Batch => suspects.push(index),
-                        Blame::Other => published.failure = Some(error),
-                    },
-                    Outcome::Unknown(error) => published.failure = Some(error),
-                    _ => published.failure = Some(self.error(ErrorKind::Unknown)),
+            let outcomes = self.append(sent, context).await.into_iter();
+            for (index, result) in
+                page.settle(&batch, outcomes.map(|it| it.blame(batch.len() == 1)))
+            {
+                match result {
+                    Ok(()) => published.stored.push(done + index),
+                    Err((Blame::Record, error)) => published.refused.push((done + index, error)),
+                    Err((_, error)) => published.failure = Some(error),
                 }
             }
-            schedule.on_suspects(suspects);
         }
-        for batch in schedule.into_suspects() {
+        for batch in page.into_suspects() {
             self.last_batch += 1;
             let keys = batch.into_iter().filter_map(|index| rest[index].key().cloned());
             self.suspects.extend(keys.map(|key| (key, self.last_batch)));

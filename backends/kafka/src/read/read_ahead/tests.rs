@@ -135,5 +135,9 @@ fn a_run_that_no_read_waits_for_gets_an_equal_part_of_the_limit() {
         [10, 11, 12, 13, 14, 15].map(&mut is_enough_beside),
         [false, false, false, false, false, true]
     );
-    assert!(!is_enough_beside(P.get()), "a read waits for it");
+    assert!(is_enough_beside(P.get()), "a read that wants few of its records changes nothing");
+    read(&mut ahead, 0, 4, now);
+    ahead.start(P);
+    ahead.push(P, stored(4, Bytes::from(vec![0; 5 << 20])));
+    assert!(!ahead.has_its_part(P), "a read may wait for that record");
 }

@@ -1,4 +1,4 @@
-//! Outputs and the spool send the records of one key together, and a refusal leaves no gap.
+//! Outputs, the spool and the outbox send the records of one key together, and a refusal leaves no gap.
 
 use std::collections::HashSet;
 use std::future::ready;
@@ -10,6 +10,7 @@ use procession_core::{ErrorKind, Letters, Output, Policy, Producer, Record, Retr
 use procession_kafka::KafkaLog;
 use procession_memory::MemoryLog;
 use procession_spool::Spool;
+use procession_sql::Outbox;
 use rdkafka::types::RDKafkaApiKey as Api;
 
 use super::{append_all, counting, kinds, payloads, strict_topic, with_bad_time};
@@ -52,17 +53,30 @@ fn spool(records: Vec<Record>, target: &KafkaLog) -> u64 {
     count_letters(&Letters::new(spool.park_log().clone()))
 }
 
+#[tokio::main(flavor = "current_thread")]
+async fn outbox(records: Vec<Record>, target: &KafkaLog) -> u64 {
+    let (folder, count) = (tempfile::tempdir().unwrap(), records.len() as u64);
+    let url = format!("sqlite://{}?mode=rwc", folder.path().join("app.db").display());
+    let (pool, outbox) = (sqlx::SqlitePool::connect(&url).await.unwrap(), Outbox::new("orders"));
+    procession_sql::migrate(&pool).await.unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    outbox.enqueue_all(&mut tx, records).await.unwrap();
+    tx.commit().await.unwrap();
+    count - outbox.relay(pool, target.clone()).drain().await.unwrap().published
+}
+
 fn count_letters(letters: &Letters) -> u64 {
     block_on(letters.list()).unwrap().iter().map(|group| group.letters).sum()
 }
 
-/// Forwards records to a log, and returns how many are parked.
+/// Forwards records to a log, and returns how many are parked or held.
 type Sender = fn(Vec<Record>, &KafkaLog) -> u64;
 
-const SENDERS: [(&str, Sender); 3] = [
+const SENDERS: [(&str, Sender); 4] = [
     ("outputs", |records, target| emit(records, true, target)),
     ("outputs without a key", |records, target| emit(records, false, target)),
     ("spool", spool),
+    ("outbox", outbox),
 ];
 
 #[test]
@@ -93,7 +107,7 @@ fn nothing_of_its_key_follows_a_refused_record() {
             let mut stored = payloads(&log, P0);
             // After a refused output, the turns since the last commit run again.
             let mut seen = HashSet::new();
-            stored.retain(|payload| name == "spool" || seen.insert(payload.clone()));
+            stored.retain(|payload| !name.starts_with("outputs") || seen.insert(payload.clone()));
             assert_eq!(stored, numbers(0..200), "{name}");
         }
     }
@@ -102,7 +116,7 @@ fn nothing_of_its_key_follows_a_refused_record() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_flood_of_refused_records_is_not_sent_one_by_one() {
-    for (name, forward) in [SENDERS[0], SENDERS[2]] {
+    for (name, forward) in [SENDERS[0], SENDERS[2], SENDERS[3]] {
         let (brokers, requests) = counting(&broker(), Api::Produce);
         let log = strict_topic(brokers, 1).connect_blocking().unwrap();
         let is_bad = |n: &usize| n % 10 == 5;

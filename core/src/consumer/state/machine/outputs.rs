@@ -84,7 +84,7 @@ impl State {
             };
             if !self.config.options.exactly_once || snapshots.iter().any(covers) {
                 if let Some(claim) = self.assignment.claim(partition) {
-                    unsent.push(outputs.unsent(claim));
+                    unsent.push(outputs.unsent(claim, self.ordering()));
                 }
                 continue;
             }
@@ -110,13 +110,6 @@ impl State {
             self.finish_durable_controls(claim, effects);
             effects.wake_all();
         }
-    }
-
-    /// The positions in the claim's [`Unsent`] that must not be sent if this one is refused.
-    pub(crate) fn output_successors(&self, claim: Claim, position: usize) -> Vec<usize> {
-        let outputs = self.outputs.as_ref();
-        outputs
-            .map_or_else(Vec::new, |it| it.successors(claim.partition, position, self.ordering()))
     }
 
     fn finish_durable_controls(&mut self, claim: Claim, effects: &mut Effects) {
