@@ -1,8 +1,7 @@
 //! A lagging group delays only itself, however long its backlog is.
 
 use std::cell::Cell;
-use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -408,42 +407,6 @@ fn fifty_lagging_groups_share_their_reads() {
         println!("read {times} times; {} isolations", summary.isolations);
         assert!(summary.isolations >= 10 && times <= 4.0);
     }
-}
-
-#[test]
-fn a_skewed_backlog_of_quick_groups_needs_few_reads_at_new_offsets() {
-    let (world, log, effects) = (Virtual::new(), MemoryLog::new(1), Effects::default());
-    let (mut rng, mut counts) = (fastrand::Rng::with_seed(1), vec![0; 200]);
-    let record = |_| {
-        // The share of a group falls with its number.
-        let group = 200_f64.powf(rng.f64()) as usize - 1;
-        counts[group] += 1;
-        (format!("g{group}"), (counts[group] - 1).to_string())
-    };
-    world.block_on(fill(log.clone(), (0..60_000).map(record)));
-    // As on Kafka, a read is slow unless it continues an earlier one.
-    let (ends, jumps) = (Arc::new(Mutex::new(HashSet::new())), Arc::new(AtomicUsize::new(0)));
-    let (clock, counted) = (world.clone(), Arc::clone(&jumps));
-    let log = Hooked::new(log).on_read(async move |log, wants, max| {
-        if !ends.lock().unwrap().remove(&wants[0].from) {
-            counted.fetch_add(1, Ordering::SeqCst);
-            clock.sleep(ms(50)).await;
-        }
-        let chunks = log.read(&wants, max).await?;
-        ends.lock().unwrap().extend(chunks.iter().map(|chunk| chunk.next));
-        Ok(chunks)
-    });
-    let builder = ConsumerBuilder::new("test", log, MemoryStore::new()).runtime(world.clone());
-    let builder = builder.budget(Budget::new(4000, 64 << 20)).until_end();
-    let summary = world.block_on(builder.run_local(async |turn| {
-        world.sleep(Duration::from_micros(200)).await;
-        effects.add(&turn);
-        Ok::<_, Failure>(())
-    }));
-    assert_eq!(effects.assert_ordered_and_complete(60_000), 0);
-    let (isolations, jumps) = (summary.unwrap().isolations, jumps.load(Ordering::SeqCst));
-    println!("{isolations} isolations, {jumps} reads at new offsets");
-    assert!(isolations >= 10 && jumps <= 100);
 }
 
 #[test]

@@ -21,7 +21,6 @@ pub(crate) const FEATURES: &[Feature] = &[
         |case| on_parked(case, "parked redrive --log LOG --all"),
         bare_read,
     ),
-    Feature::timed("cli-dead-list", |case| on_empty(case, "dead list --log LOG")),
     Feature::timed("cli-init", |case| last_of(case, &["init LOG SUBSCRIPTION"])),
     Feature::timed("cli-status", |case| after_consume(case, "status LOG SUBSCRIPTION")),
     Feature::timed("cli-explain", |case| after_consume(case, "explain LOG t0/0 SUBSCRIPTION")),
@@ -31,7 +30,8 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature::timed("cli-skip", skip),
     Feature::timed("cli-remove-subscription", |case| {
         after_consume(case, "remove-subscription LOG SUBSCRIPTION --execute")
-    }),
+    })
+    .on(OWN_LOGS),
     Feature::timed("cli-admin-status", admin_status),
     Feature::timed("cli-resize", |case| on_empty(case, "resize LOG --partitions 16")),
     Feature::timed("cli-create", |case| on_new(case, "create LOG")).on(OWN_LOGS),

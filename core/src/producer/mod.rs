@@ -52,8 +52,8 @@ use tracking::Tracking;
 ///
 /// # Ordering
 /// Records are stored in the order of the calls to [`send`](Self::send) and the other send methods,
-/// however their futures are polled. A refused record does not stop later sends, but on Kafka it fails those of its key that
-/// already wait. If a record must not be stored without its predecessor, await each receipt before the next send.
+/// however their futures are polled. A refused record does not stop later sends, but on Kafka it fails those of its key until
+/// you have its result or drop its future. If a record must not be stored without its predecessor, await each receipt before the next send.
 ///
 /// # Durability
 /// A receipt states the level that the record has reached. The default is the log's own; for a file

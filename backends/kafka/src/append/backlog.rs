@@ -1,12 +1,12 @@
 //! The records that wait for a client, and which of them go next. No I/O.
 //!
 //! 1. A partition has at most one batch in flight, which the broker stores whole or not at all.
-//! 2. When a record fails, the waiting records of its key fail too.
+//! 2. When a record fails, the later records of its key fail too, until its sender has the outcome.
 //! 3. A record whose key has changed partition, and all after it, wait until the earlier ones have ended.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, GroupKey, Partition};
@@ -52,6 +52,14 @@ struct Failed {
     /// The key's records with these numbers were appended after the failed one, and before its sender could know.
     successors: Range<u64>,
     cause: Error,
+    record: Weak<InFlightRecord>,
+}
+
+impl Failed {
+    /// Whether the sender may still take the outcome, and has not yet.
+    fn is_unseen(&self) -> bool {
+        self.record.upgrade().is_some_and(|record| !record.is_taken())
+    }
 }
 
 /// At least one record, all of one partition and in call order.
@@ -104,6 +112,12 @@ impl Backlog {
         if has_moved && !self.is_empty() {
             self.barriers.push_back(record.number());
         }
+        if !self.failed_keys.is_empty()
+            && let Some(failed) = record.group().and_then(|it| self.failed_keys.get_mut(&it))
+            && failed.is_unseen()
+        {
+            failed.successors.end = record.number() + 1;
+        }
         self.lanes[index].waiting_bytes += record.batch_bytes();
         self.lanes[index].waiting.push_back(record);
         self.due_at(&self.lanes[index])
@@ -153,12 +167,16 @@ impl Backlog {
     }
 
     /// Applies rule 2. Call it before the record's sender is woken, so that a record that it sends again passes.
-    pub(super) fn fail_successors(&mut self, record: &InFlightRecord, cause: &Error) {
+    pub(super) fn fail_successors(&mut self, record: &Arc<InFlightRecord>, cause: &Error) {
         let Some(group) = record.group() else { return };
         let successors = record.number() + 1..self.next_number + 1;
-        let new = || Failed { successors: successors.clone(), cause: cause.clone() };
+        let new =
+            || Failed { successors: successors.clone(), cause: cause.clone(), record: Weak::new() };
         let failed = self.failed_keys.entry(group).or_insert_with(new);
         failed.successors = failed.successors.start.min(successors.start)..successors.end;
+        if !failed.is_unseen() {
+            failed.record = Arc::downgrade(record);
+        }
     }
 
     /// Refuses all waiting records of a partition. The younger ones would otherwise time out batch by batch, and each
@@ -256,7 +274,7 @@ impl Backlog {
         }
         let oldest = self.oldest().unwrap_or(u64::MAX);
         self.barriers.retain(|barrier| *barrier > oldest);
-        self.failed_keys.retain(|_, failed| failed.successors.end > oldest);
+        self.failed_keys.retain(|_, failed| failed.successors.end > oldest || failed.is_unseen());
         if self.failed_keys.is_empty() {
             self.failed_keys.shrink_to_fit();
         }
@@ -368,12 +386,16 @@ mod tests {
         rig.push(1, P0, "b", false);
         rig.backlog.fail_successors(&bad, &Error::new(ErrorKind::Config, "append"));
         rig.backlog.finish(P0, vec![before, after]);
-        // Its sender knows of the failure.
+        rig.push(2, P0, "a", false);
+        // Its sender no longer waits for the outcome.
+        drop(bad);
         rig.push(2, P0, "a", false);
         assert_eq!(rig.take(2), [[1]]);
         rig.backlog.finish(P0, Vec::new());
-        assert_eq!(rig.take(10), [[5, 6]]);
-        assert_eq!(rig.ended(), [3, 4]);
+        assert_eq!(rig.take(10), [[5]]);
+        rig.backlog.finish(P0, Vec::new());
+        assert_eq!(rig.take(20), [[7]]);
+        assert_eq!(rig.ended(), [3, 4, 6]);
     }
 
     #[test]

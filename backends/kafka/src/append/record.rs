@@ -208,6 +208,12 @@ impl InFlightRecord {
                 .caused_by(cause),
             (Code::MessageSizeTooLarge, _) => self.too_large("max.message.bytes").caused_by(cause),
             (Code::MessageBatchTooLarge, _) => self.too_large("segment.bytes").caused_by(cause),
+            // A batch with several bad timestamps gets this code too.
+            (Code::InvalidRecord, _) => {
+                let hint = "the broker rejected the record as invalid; check its timestamp against the topic's \
+                     `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms`, and any schema validation";
+                self.error(kind_of_refusal(code)).with_hint(hint).caused_by(cause)
+            }
             (Code::InvalidTimestamp, _) => {
                 let hint = "the record's timestamp is outside the range that the topic allows; \
                      correct it, or raise `message.timestamp.before.max.ms` or \
@@ -233,6 +239,11 @@ impl InFlightRecord {
             State::Pending { record, .. } => Some(inspect(record)),
             State::Completed(_) | State::Taken => None,
         }
+    }
+
+    /// Whether its sender has the outcome.
+    pub(super) fn is_taken(&self) -> bool {
+        matches!(*lock(&self.state), State::Taken)
     }
 
     fn error(&self, kind: ErrorKind) -> Error {

@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use procession_core::{Committed, Emitted, Error, ErrorKind, Log, PartitionId, Record, Timestamp};
+use procession_core::{
+    Committed, Emitted, Error, ErrorKind, Log, Partition, PartitionId, Record, Timestamp,
+};
 use rdkafka::TopicPartitionList;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
@@ -25,7 +27,7 @@ use super::record::error;
 use super::refusal;
 use super::tuning::{RefusedBatch, Tuning};
 use crate::config::{Config, Settings};
-use crate::native::{CallError, DeliveryReport, GroupMetadata, Outgoing, Producer};
+use crate::native::{CallError, DeliveryReport, GroupMetadata, Outgoing, Paused, Producer};
 use crate::support::errors::{explain, kind_of, kind_of_refusal};
 use crate::support::time_left;
 use crate::support::timestamps::encode_timestamp;
@@ -38,7 +40,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const ABORT_WITHIN: Duration = Duration::from_secs(2);
 /// A fatal error of the client ends no wait for a delivery report.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// After a refusal, this many of the largest other outputs are tested too.
+/// After a refusal, this many of the largest outputs without a verdict are tested alone.
 const UNSTORED_TESTED_MAX: usize = 256;
 
 /// The outputs of each source partition, in the order to write.
@@ -93,6 +95,32 @@ struct Incomplete {
     /// Those that had failed by the deadline.
     batches: Vec<FailedBatch>,
     last_stored: Option<Instant>,
+}
+
+/// What failed batches say of their outputs. Those that the broker has called valid are left out.
+#[derive(Default)]
+struct Verdicts {
+    blamed: FailedBatch,
+    /// One bad record has given its code to the whole batch.
+    ambiguous: Vec<FailedBatch>,
+    /// They have failed only because the transaction has.
+    untested: FailedBatch,
+}
+
+impl Verdicts {
+    fn add(&mut self, batches: Vec<FailedBatch>) {
+        for batch in batches {
+            if batch.len() > 1 && batch.iter().all(|it| blames_a_record(it.1)) {
+                self.ambiguous.push(batch);
+                continue;
+            }
+            for failed in batch.into_iter().filter(|it| it.1 != Code::InvalidDifferentRecord) {
+                let list =
+                    if blames_a_record(failed.1) { &mut self.blamed } else { &mut self.untested };
+                list.push(failed);
+            }
+        }
+    }
 }
 
 impl TransactionalProducer {
@@ -234,7 +262,8 @@ impl TransactionalProducer {
                 Arc::new(Output { source, index, emitted, requests_before: AtomicU64::new(0) })
             })
         });
-        let Err(Incomplete { batches, last_stored }) = send(client, outputs, deadline) else {
+        let Err(Incomplete { batches, last_stored }) = send(client, outputs, Vec::new(), deadline)
+        else {
             return Ok(());
         };
         // The broker was still storing outputs when the time ran out, so this is no outage.
@@ -246,7 +275,7 @@ impl TransactionalProducer {
         // The reports may only say that the records were purged.
         let cause = client.begin_transaction().err().filter(|cause| cause.code != Code::State);
         let code = batches.first().map_or(Code::MessageTimedOut, |batch| batch[0].1);
-        let refused = self.blame(batches);
+        let refused = self.blame(client, batches);
         if !refused.is_empty() {
             return Err(TransactionFailure::refusing(refused));
         }
@@ -269,18 +298,22 @@ impl TransactionalProducer {
     }
 
     /// Finds outputs that the broker will never accept. If only their batch was too large, the next ones are smaller.
-    fn blame(&mut self, batches: Vec<FailedBatch>) -> Vec<(PartitionId, usize, Error)> {
-        // One bad record gives its code to its whole batch.
-        let is_ambiguous =
-            |batch: &FailedBatch| batch.len() > 1 && batch.iter().all(|it| blames_a_record(it.1));
-        let (ambiguous, clear): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_ambiguous);
-        let (mut blamed, mut unstored): (FailedBatch, FailedBatch) =
-            clear.into_iter().flatten().partition(|(_, code)| blames_a_record(*code));
+    fn blame(
+        &mut self,
+        client: &Producer<Output>,
+        batches: Vec<FailedBatch>,
+    ) -> Vec<(PartitionId, usize, Error)> {
+        let mut verdicts = Verdicts::default();
+        verdicts.add(batches);
+        // The first refusal ends a transaction, and each round of refusals repeats turns. So look for more now.
+        let first_ambiguous = verdicts.ambiguous.len();
+        self.send_together(client, &mut verdicts);
+        let Verdicts { mut blamed, mut ambiguous, mut untested } = verdicts;
+        untested.extend(ambiguous.drain(first_ambiguous..).flatten());
         if !ambiguous.is_empty() || !blamed.is_empty() {
-            // The first refusal ends a transaction, and each round of refusals repeats turns. So look for more now.
-            unstored.sort_by_key(|(output, _)| Reverse(output.emitted.record.size_bytes()));
-            unstored.truncate(UNSTORED_TESTED_MAX);
-            let suspects = ambiguous.iter().flatten().cloned().chain(unstored);
+            untested.sort_by_key(|(output, _)| Reverse(output.emitted.record.size_bytes()));
+            untested.truncate(UNSTORED_TESTED_MAX);
+            let suspects = ambiguous.iter().flatten().cloned().chain(untested);
             blamed.extend(self.send_singly(suspects.collect()));
         }
         let refuse = |(output, code): (Arc<Output>, Code)| {
@@ -299,6 +332,25 @@ impl TransactionalProducer {
         refused
     }
 
+    /// Sends the untested outputs in transactions that are never committed, while the broker names invalid ones.
+    fn send_together(&self, client: &Producer<Output>, verdicts: &mut Verdicts) {
+        let (deadline, mut blamed) = (Instant::now() + self.timeout, 0);
+        while verdicts.blamed.len() > std::mem::replace(&mut blamed, verdicts.blamed.len())
+            && !verdicts.untested.is_empty()
+            && Instant::now() < deadline
+            && client.abort_transaction(ABORT_WITHIN).is_ok()
+            && client.begin_transaction().is_ok()
+        {
+            let pause = |log: &Arc<dyn Log>| {
+                let info = log.info();
+                client.pause(&info.name, (0..info.partitions.get()).map(Partition::new))
+            };
+            let outputs = verdicts.untested.drain(..).map(|(output, _)| output);
+            let sent = send(client, outputs, self.logs.iter().map(pause).collect(), deadline);
+            verdicts.add(sent.err().map_or_else(Vec::new, |it| it.batches));
+        }
+    }
+
     /// Sends each record in a batch of its own, in transactions that are never committed. Returns those that are
     /// refused.
     fn send_singly(&self, mut suspects: FailedBatch) -> FailedBatch {
@@ -315,7 +367,8 @@ impl TransactionalProducer {
             && client.begin_transaction().is_ok()
         {
             let failed =
-                send(&client, suspects.drain(..).map(|(output, _)| output), deadline).err();
+                send(&client, suspects.drain(..).map(|(output, _)| output), Vec::new(), deadline)
+                    .err();
             // If this fails, the next client aborts it.
             let _ = client.abort_transaction(ABORT_WITHIN);
             let failed = failed.into_iter().flat_map(|it| it.batches).flatten();
@@ -338,10 +391,11 @@ fn set_timeouts(config: &mut Config, timeout: Duration) {
     config.set("socket.timeout.ms", timeout.min(TIMEOUT_MAX).as_millis().to_string());
 }
 
-/// Waits until all outputs are stored.
+/// Waits until all outputs are stored. The `paused` partitions get them in full batches.
 fn send(
     client: &Producer<Output>,
     outputs: impl Iterator<Item = Arc<Output>>,
+    paused: Vec<Paused<'_>>,
     deadline: Instant,
 ) -> Result<(), Incomplete> {
     let (mut unreported, mut batches, mut last_stored) = (0_usize, Vec::new(), None);
@@ -351,6 +405,7 @@ fn send(
             Err(code) => batches.push(vec![(output, code)]),
         }
     }
+    drop(paused);
     while unreported > 0 && client.fatal().is_none() && Instant::now() < deadline {
         if !batches.is_empty() {
             // Batches that were in flight behind a failed one return to the queue, and would wait for their timeout.

@@ -1,6 +1,8 @@
 //! Reads that continue each other, and what may happen between them.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
@@ -12,7 +14,7 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
-use crate::support::{Admin, Cluster, PATIENCE, Site};
+use crate::support::{Admin, Cluster, PATIENCE, Site, proxy};
 
 /// Appends records whose keys are their expected offsets.
 fn append(log: &KafkaLog, partition: u32, offsets: Range<u64>, payload_bytes: usize) {
@@ -59,6 +61,29 @@ fn sequential_reads_do_not_fetch_their_records_again() {
         read(&log, &mut wants).unwrap();
     }
     assert_eq!(read(&log, &mut [want(0, 0, 10)]).unwrap_err().kind(), ErrorKind::Denied);
+}
+
+/// One fetch of each partition has more records than the reader may keep.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn small_reads_of_several_partitions_do_not_displace_each_others_records() {
+    let (brokers, fetched) = (crate::support::broker(), Arc::new(AtomicUsize::new(0)));
+    let site = Site::new(&brokers, "displace", 8);
+    let log = site.log();
+    (0..8).for_each(|partition| append(&log, partition, 0..20_000, 150));
+    let counted = Arc::clone(&fetched);
+    let proxy = proxy(&brokers, move |request, response| {
+        if request.is(Api::Fetch) {
+            counted.fetch_add(response.len(), Ordering::SeqCst);
+        }
+    });
+    let (log, mut wants) =
+        (site.through(proxy).log(), [0, 1, 2, 3, 4, 5, 6, 7].map(|it| want(it, 0, 50)));
+    for _ in 0..40 {
+        read(&log, &mut wants).unwrap();
+    }
+    let times = fetched.load(Ordering::SeqCst) / (8 * 20_000 * 150);
+    assert!(times <= 3, "the topic was fetched {times} times");
 }
 
 /// The fetch of the first read reaches EOF, which then waits in the client's queue.

@@ -564,6 +564,38 @@ fn an_output_that_the_broker_refuses_fails_its_record_and_publishes_none_of_its_
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn refused_outputs_all_over_a_backlog_are_found_in_few_repeats() {
+    let mut pipe = Pipe::new("scattered");
+    pipe.target = Site::at(broker(), "strict");
+    let time_limit = match broker_has("a limit for future timestamps alone", [3, 6]) {
+        true => "message.timestamp.after.max.ms",
+        false => "message.timestamp.difference.max.ms",
+    };
+    block_on(Admin::new(&broker()).create(&pipe.target.topic, 3, &[(time_limit, "600000")]));
+    pipe.output = Output::new(pipe.target.log());
+    pipe.send((0..10_000).map(|n| format!("g{n}")));
+    let (is_bad, turns) = (|number| number % 10 == 5, Arc::new(AtomicU32::new(0)));
+    let (counted, started) = (Arc::clone(&turns), Instant::now());
+    let member = pipe.start(pipe.builder("m1").on_exhausted(Policy::Skip), move |turn, output| {
+        counted.fetch_add(1, SeqCst);
+        let bad = Record::new(turn.group().unwrap().clone(), "")
+            .with_timestamp(SystemTime::now() + PATIENCE * 100);
+        std::future::ready(if is_bad(number(turn.record())) {
+            turn.emit(&output, bad)
+        } else {
+            Ok(())
+        })
+    });
+    pipe.site.wait_for_commits(PARTITIONS, 10_000);
+    let turns = turns.load(SeqCst);
+    println!("{turns} turns in {:?}", started.elapsed());
+    pipe.expect(|number| !is_bad(number));
+    member.leave();
+    assert!(turns <= 50_000, "{turns}");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn many_refused_outputs_are_parked_after_few_repeats() {
     let mut pipe = Pipe::new("many-refused");
     pipe.target = Site::at(broker(), "small").set("compression.type", "lz4");

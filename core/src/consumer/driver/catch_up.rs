@@ -11,7 +11,6 @@ use super::wait::{RETRY_AFTER, changed_before, sleep, until};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::consumer::state::Sweeps;
 use crate::log::{CleanupPolicy, Log, Position, Want};
 use crate::membership::OutOfRange;
 use crate::runtime::{later, yield_now};
@@ -41,14 +40,12 @@ pub(super) async fn run(engine: &Engine) {
 /// same partition every time.
 async fn read_loop(engine: &Engine, id: LogId, log: &dyn Log) {
     let (mut unserved, mut failing) = (HashSet::new(), false);
-    let mut sweeps = Sweeps::default();
     loop {
-        let mut reads = next_reads(engine, id, &sweeps).await;
+        let mut reads = next_reads(engine, id).await;
         if reads.iter().any(|(claim, ..)| unserved.contains(claim)) {
             reads.retain(|(claim, ..)| unserved.contains(claim));
         }
         unserved = reads.iter().map(|(claim, ..)| *claim).collect();
-        let started = engine.runtime.now();
         let result = match read(engine, log, &reads, &mut unserved).await {
             Err(error) if error.kind() == ErrorKind::Trimmed => {
                 skip_trimmed(engine, log, &reads, error).await
@@ -56,7 +53,6 @@ async fn read_loop(engine: &Engine, id: LogId, log: &dyn Log) {
             result => result,
         };
         let Err(error) = result else {
-            sweeps.note_read(started, engine.runtime.now());
             failing = false;
             continue;
         };
@@ -72,11 +68,11 @@ async fn read_loop(engine: &Engine, id: LogId, log: &dyn Log) {
     }
 }
 
-async fn next_reads(engine: &Engine, id: LogId, sweeps: &Sweeps) -> Vec<Read> {
+async fn next_reads(engine: &Engine, id: LogId) -> Vec<Read> {
     let mut seen = Seen::default();
     loop {
         let now = engine.runtime.now();
-        match engine.locked(|state| state.backlog_reads(id, sweeps.current(now), now)) {
+        match engine.locked(|state| state.backlog_reads(id, now)) {
             None => engine.changed.changed(&mut seen).await,
             Some(reads) if reads.is_empty() => {
                 changed_before(

@@ -190,8 +190,14 @@ async fn store(engine: &Engine, snapshots: &[Snapshot], unsent: &[Unsent]) -> Re
                 failure = Some(config.in_partition(error, snapshot.claim.partition));
             }
             Committed::Refused(refused) if !refused.is_empty() => {
-                let cause = refused[0].1.clone();
-                outputs::reclaim(engine, snapshot.claim, &cause, refused);
+                let (claim, cause) = (snapshot.claim, refused[0].1.clone());
+                if engine.locked(|state| state.has_untested_outputs(claim, outputs_of(claim).len()))
+                {
+                    let error = config.error(ErrorKind::Unavailable).in_partition(claim.partition);
+                    failure = Some(error.with_hint(format!("an output was refused: {cause}")));
+                } else {
+                    outputs::reclaim(engine, claim, &cause, refused);
+                }
             }
             Committed::Aborted(_) | Committed::Refused(_) => {
                 failure =

@@ -39,7 +39,6 @@ mod seeks;
 mod short_turns;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
-mod sweeps;
 mod timings;
 mod turn_map;
 mod waits;
@@ -64,6 +63,5 @@ pub(crate) use record_key_splits::RecordKeySplits;
 pub(crate) use running::SLOW_AFTER;
 pub(crate) use seeks::{Change, Reply, SeekJob, Target};
 #[cfg(feature = "metrics")]
-pub(crate) use sweeps::Sweeps;
 pub(crate) use timings::{Measured, Timings};
 pub(crate) use windows::WINDOW_CHECK_EVERY;

@@ -1,6 +1,6 @@
 //! Gives isolated groups their records, from the claim's reader or from a second read of the log.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::Chains;
 use super::cursors::{Feed, Need};
@@ -25,7 +25,6 @@ impl Chains {
     pub(crate) fn backlog_reads(
         &mut self,
         log: LogId,
-        sweep: Option<Duration>,
         now: Instant,
     ) -> Option<Vec<(Claim, Offset, Budget)>> {
         if self.isolating.is_empty() {
@@ -35,7 +34,7 @@ impl Chains {
         let refill = self.claims.pool().refill_quarters();
         let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
         let claims = claims.filter(|live| !live.draining && live.claim.partition.log == log);
-        let need = |live: &LiveClaim, quarters| live.cursors.next_read(max, quarters, sweep, now);
+        let need = |live: &LiveClaim, quarters| live.cursors.next_read(max, quarters, now);
         let needs: Vec<_> = claims.map(|live| (live, need(live, refill))).collect();
         if !needs.iter().any(|(_, need)| matches!(need, Need::Read(..))) {
             return needs.iter().any(|(_, need)| *need == Need::Waiting).then(Vec::new);

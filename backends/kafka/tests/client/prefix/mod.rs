@@ -105,6 +105,19 @@ fn nothing_of_its_key_follows_a_refused_record_and_all_else_is_stored() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_key_stays_stopped_until_its_sender_has_seen_the_failure() {
+    let log = strict_topic(broker(), 1).connect_blocking().unwrap();
+    let unseen = log.append(Batch::many([(P0, with_bad_time(Record::new("a", "bad")))]));
+    store(&log, Record::new("b", "other"));
+    let early = append_all(&log, [(P0, Record::new("a", "early"))]);
+    assert_eq!(kinds(&early), [Some(ErrorKind::Unavailable)]);
+    assert_eq!(kinds(&Vec::from_iter(block_on(unseen))), [Some(ErrorKind::Config)]);
+    store(&log, Record::new("a", "late"));
+    assert_eq!(payloads(&log, P0), ["other", "late"]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_flood_of_refused_records_costs_no_healthy_record_and_no_client() {
     let (brokers, clients) = counting(&broker(), Api::InitProducerId);
     let log = strict_topic(brokers, 4).connect_blocking().unwrap();

@@ -1,6 +1,6 @@
 //! Lets the default executor isolate lagging groups, gives it their backlog, and reports what it does.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::State;
 use crate::consumer::observe::observe;
@@ -104,10 +104,9 @@ impl State {
     pub(crate) fn backlog_reads(
         &mut self,
         log: LogId,
-        sweep: Option<Duration>,
         now: Instant,
     ) -> Option<Vec<(Claim, Offset, Budget)>> {
-        self.executor.extended_mut()?.backlog_reads(log, sweep, now)
+        self.executor.extended_mut()?.backlog_reads(log, now)
     }
 
     /// Gives the isolated groups of a claim the records that were read from offset `from`.

@@ -11,6 +11,9 @@ use crate::consumer::state::outputs::{Closed, Mark, Unsent};
 use crate::types::{Claim, PartitionId};
 use crate::{Error, ErrorKind};
 
+/// Fewer outputs are not worth another transaction that must fail.
+const UNTESTED_MIN: u64 = 256;
+
 impl State {
     /// Whether turns wait until outputs are stored.
     #[inline]
@@ -110,6 +113,15 @@ impl State {
             self.finish_durable_controls(claim, effects);
             effects.wake_all();
         }
+    }
+
+    /// Whether a transaction with a refusal has `tested` at most half of the claim's outputs. It should then be repeated
+    /// with all of them, so that one repeat of their turns covers all refusals.
+    pub(crate) fn has_untested_outputs(&self, claim: Claim, tested: usize) -> bool {
+        let untested = self.unsent_in(claim.partition).saturating_sub(tested as u64);
+        untested >= UNTESTED_MIN.max(tested as u64)
+            && self.lifecycle.is_running()
+            && !self.assignment.is_draining(claim.partition)
     }
 
     fn finish_durable_controls(&mut self, claim: Claim, effects: &mut Effects) {

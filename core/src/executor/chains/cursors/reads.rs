@@ -3,11 +3,6 @@
 //! Groups that run at different speeds drift apart, and each would read the whole backlog. So a group does not leave
 //! behind one that is nearly as fast: it waits until that one has room for the next pass. Among very many groups,
 //! each pass serves enough of them without that, and they are served in the order in which they ran low.
-//!
-//! During a *sweep*, the reads are the limit. The lowest cursor then goes first, and no group leaves behind one that
-//! can finish all that it may hold within the sweep.
-
-use std::time::Duration;
 
 use super::{Cursors, Group};
 use crate::executor::chains::timers::Nanos;
@@ -47,39 +42,17 @@ impl Cursors {
     }
 
     /// The read for a [short](Self::is_any_short) group that need not wait.
-    pub(in super::super) fn next_read(
-        &self,
-        max: Budget,
-        quarters: u64,
-        sweep: Option<Duration>,
-        now: Nanos,
-    ) -> Need {
-        if self.behind.len() <= FEW_MAX {
-            return self.next_read_of_lowest(max, quarters, sweep, now);
+    pub(in super::super) fn next_read(&self, max: Budget, quarters: u64, now: Nanos) -> Need {
+        if self.behind.len() > FEW_MAX {
+            return self.next_read_of_many(max);
         }
-        let swept = sweep.map(|_| self.next_read_of_lowest(max, quarters, sweep, now));
-        swept.filter(|it| *it != Need::Nothing).unwrap_or_else(|| self.next_read_of_many(max))
-    }
-
-    fn next_read_of_lowest(
-        &self,
-        max: Budget,
-        quarters: u64,
-        sweep: Option<Duration>,
-        now: Nanos,
-    ) -> Need {
-        let is_swept = |group: &Group, pace: Option<Nanos>| {
-            let offsets = group.limit(max).records.saturating_mul(group.pace.stride());
-            let time = pace.map(|pace| Duration::from_nanos(pace.saturating_mul(offsets)));
-            time.is_some() && time <= sweep
-        };
-        let behind = self.behind.iter().take(FEW_MAX).map(|(_, index)| self.get(*index));
+        let behind = self.behind.iter().map(|(_, index)| self.get(*index));
         // Tenants never wait for others, and none waits for them.
         let pace = |it: &Group| it.pace.per_offset(now).filter(|_| it.tenant.is_none());
         let mut behind: Vec<_> = behind.map(|it| (it, it.quarters(max), pace(it))).collect();
         // Every second read is for the lowest cursor, which takes the others along as it reaches them. In equal turns,
         // they would keep their distance, and each would search the whole log.
-        if sweep.is_none() && self.passes.is_multiple_of(2) {
+        if self.passes.is_multiple_of(2) {
             behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
         }
         let (mut need, mut slowdown) = (Need::Nothing, None);
@@ -92,17 +65,12 @@ impl Cursors {
             let mut companions = behind.iter().filter(|(other, _, pace)| {
                 let distance = group.cursor.get().checked_sub(other.cursor.get());
                 distance.is_some_and(|it| it <= reach) && pace.is_some_and(|it| Some(it) <= slowest)
-                    || other.cursor.get() < group.cursor.get().saturating_add(READ_MAX.records)
-                        && is_swept(other, *pace)
             });
-            // The read must not overflow the group with the most records in it. In a sweep it leaves a margin, because
-            // that group would have to go back.
-            let held_max = if sweep.is_some() { 2 } else { 3 };
+            // The read must not overflow the group with the most records in it.
             let read = companions.try_fold(
                 (group.cursor, group.stride()),
                 |(from, stride), (other, held, _)| {
-                    (*held <= held_max)
-                        .then(|| (from.min(other.cursor), stride.min(other.stride())))
+                    (*held <= 3).then(|| (from.min(other.cursor), stride.min(other.stride())))
                 },
             );
             if let Some((from, stride)) = read {

@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use super::reads::slowdown_for;
 use super::*;
 
@@ -50,7 +48,7 @@ fn a_pass_serves_each_group_whose_cursor_it_crosses_until_that_is_full() {
 fn groups_that_are_far_apart_take_turns_to_be_read() {
     let mut cursors = at(&[10, 51]);
     let starts = std::iter::from_fn(|| {
-        let Need::Read(from, _) = cursors.next_read(MAX, 3, None, 0) else { return None };
+        let Need::Read(from, _) = cursors.next_read(MAX, 3, 0) else { return None };
         pass(&mut cursors, from.get()..from.get() + 2);
         Some(from.get())
     });
@@ -83,11 +81,11 @@ fn of_many_groups_a_fast_one_waits_for_a_slower_one_until_that_has_room_or_is_st
         assert!(!cursors.offer(index, (Offset::new(50), 0), 100));
     }
     finish(&mut cursors, 0, 0, 180);
-    assert_eq!(cursors.next_read(max, 1, None, 100), Need::Waiting);
+    assert_eq!(cursors.next_read(max, 1, 100), Need::Waiting);
     let read = Need::Read(Offset::new(50), Budget::new(2, 1 << 18));
-    assert_eq!(cursors.next_read(max, 1, None, 400), read);
+    assert_eq!(cursors.next_read(max, 1, 400), read);
     (1..4).for_each(|index| finish(&mut cursors, index, 0, 150));
-    assert_eq!(cursors.next_read(max, 1, None, 150), read);
+    assert_eq!(cursors.next_read(max, 1, 150), read);
 }
 
 #[test]
@@ -110,27 +108,11 @@ fn a_group_has_caught_up_only_when_it_is_read_and_finished() {
 fn very_many_groups_are_read_in_the_order_in_which_they_ran_low() {
     let mut cursors = at(&[10, 11, 30, 40, 50]);
     let starts = [(); 4].map(|()| {
-        let Need::Read(from, _) = cursors.next_read(MAX, 1, None, 0) else { return None };
+        let Need::Read(from, _) = cursors.next_read(MAX, 1, 0) else { return None };
         cursors.begin_pass(from, Offset::new(from.get() + 5));
         cursors.end_pass(Offset::new(from.get() + 5));
         Some(from.get())
     });
     assert_eq!(starts, [10, 30, 40, 50].map(Some));
     assert_eq!([0, 1].map(|index| cursors.cursor(index).get()), [15, 15]);
-}
-
-#[test]
-fn a_sweep_waits_for_a_quick_group_at_a_lower_offset_and_not_for_a_stuck_one() {
-    let (mut cursors, sweep) = (at(&[10, 51]), Some(Duration::from_nanos(100)));
-    let start = |cursors: &Cursors, sweep, now| match cursors.next_read(MAX, 1, sweep, now) {
-        Need::Read(from, _) => Some(from.get()),
-        Need::Waiting | Need::Nothing => None,
-    };
-    pass(&mut cursors, 10..14);
-    finish(&mut cursors, 0, 1, 1);
-    pass(&mut cursors, 14..20);
-    assert_eq!([None, sweep].map(|it| start(&cursors, it, 1)), [Some(51), None]);
-    assert_eq!(start(&cursors, sweep, 1000), Some(51));
-    (0..2).for_each(|_| finish(&mut cursors, 0, 1, 2));
-    assert_eq!([None, sweep].map(|it| start(&cursors, it, 2)), [Some(51), Some(20)]);
 }

@@ -148,7 +148,7 @@ impl World {
             self.chains.admit(part.claim, chunk, self.now);
         }
         for (claim, from, max) in
-            self.chains.backlog_reads(LogId::new(0), None, self.now).unwrap_or_default()
+            self.chains.backlog_reads(LogId::new(0), self.now).unwrap_or_default()
         {
             let part = &self.parts[claim.partition.number() as usize];
             if self.rng.bool() {

@@ -153,12 +153,12 @@ impl Failed {
         if stored_lines.is_empty() {
             return text;
         }
-        let runs: Vec<_> =
-            stored_lines.iter().map(|(first, last)| format!("{first}-{last}")).collect();
-        format!(
-            "{text}\nStored ahead of that line: lines {}. Sending them again repeats them.",
-            runs.join(", ")
-        )
+        let run = |(first, last): &(u64, u64)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        };
+        let runs = Vec::from_iter(stored_lines.iter().map(run)).join(", ");
+        format!("{text}\nStored after that line: lines {runs}. Sending them again repeats them.")
     }
 }
 
@@ -203,6 +203,6 @@ mod tests {
         }
         let message = failed.message();
         assert!(message.contains("4 were stored and 0 more"), "{message}");
-        assert!(message.contains("lines 6-8, 10-10."), "{message}");
+        assert!(message.contains("lines 6-8, 10."), "{message}");
     }
 }
