@@ -52,7 +52,6 @@ pub type Appended = Result<(), (Blame, Error)>;
 impl Outcome {
     /// What [`Page::settle`] needs to know.
     #[doc(hidden)]
-    #[expect(clippy::missing_errors_doc, reason = "it only converts")]
     pub fn blame(self, was_sent_alone: bool) -> Appended {
         match self {
             Self::Stored(_) => Ok(()),
