@@ -264,7 +264,7 @@ pub trait Log: Send + Sync {
     /// # Limits
     /// - A skip or a seek cannot pass a record that may still wait at a barrier. Seek all partitions to the earliest
     ///   offset or to a time instead. While dead letters are being replayed, let that replay finish first.
-    /// - A live seek to before a resize, or to before the growth of a Kafka topic with `growth_barrier`, is refused
+    /// - A live seek to before a resize, or to before the growth of a Kafka topic, is refused
     ///   unless one member owns all partitions.
     /// - A reset of one partition with `OffsetStore::forget` or another tool is not checked against the barriers.
     /// - A custom `OffsetStore` must implement `read`. A wrapper around the log must forward `barriers`,
@@ -275,8 +275,8 @@ pub trait Log: Send + Sync {
             .with_hint("this log cannot change its partition count"))
     }
 
-    /// What added partitions mean for order. Unless this is the default, a consumer reports them with
-    /// [`Warning::PartitionsChanged`](crate::Warning::PartitionsChanged). Must be cheap.
+    /// What added partitions mean for order. Unless this is the default, a consumer keeps the order itself, and reports
+    /// them with [`Warning::PartitionsChanged`](crate::Warning::PartitionsChanged). Must be cheap.
     fn growth(&self) -> Growth {
         Growth::Coordinated
     }
@@ -289,6 +289,9 @@ pub trait Log: Send + Sync {
 
     /// The past calls of [`resize`](Self::resize), oldest first. It includes the one that started the routing
     /// epoch of any record that has been read.
+    ///
+    /// A log whose [`growth`](Self::growth) is `Unordered` lists none, and brings [`LogInfo::partitions`] up to date
+    /// instead. A consumer calls it every second.
     ///
     /// # Cancel safety
     /// Cancel safe: it has no side effects.

@@ -43,13 +43,9 @@ pub enum Growth {
     /// The log keeps the order itself, or its partition count never changes.
     #[default]
     Coordinated,
-    /// New records of a key that moves can overtake its older ones.
+    /// Each producer chooses partitions by the count that it knows, as in Kafka. A consumer orders the records of a key
+    /// that has moved by their timestamps. [`Log::resizes`](crate::Log::resizes) must bring the count up to date.
     Unordered,
-    /// [Barriers](Barrier) keep the order as long as each growth multiplies the count.
-    Multiples {
-        /// The partition count before the first growth.
-        original: u32,
-    },
 }
 
 /// Records of one partition that must not start until records of another partition are terminal; see

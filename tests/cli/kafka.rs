@@ -94,7 +94,9 @@ fn status_explain_and_resize_name_an_open_transaction() {
     let (folder, name) = (Folder::new(), topic("cli-open"));
     let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
     let of = format!("--subscription {name}");
-    let consume = format!("consume {log} {of} --until-end");
+    // Otherwise `resize` need not check the subscription.
+    folder.write("split.toml", "allow_split_groups = true");
+    let consume = format!("consume {log} {of} --until-end --config split.toml");
     folder.ok(&consume);
     // It chooses its partition itself, so its record says nothing about the topic's partitioner.
     let transaction = Transaction::open(&name);

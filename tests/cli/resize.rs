@@ -37,7 +37,7 @@ fn resize_refuses_bad_arguments_and_creates_no_log() {
 #[cfg(feature = "kafka")]
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_topic_grows_only_when_its_subscriptions_are_drained() {
+fn a_topic_grows_only_when_the_groups_that_would_reorder_keys_are_drained() {
     use crate::kafka::{topic, variable};
 
     let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
@@ -45,6 +45,8 @@ fn a_topic_grows_only_when_its_subscriptions_are_drained() {
         ["resize", "resize-parked"].map(|name| format!("kafka://{brokers}/{}", topic(name)));
     let name = fastrand::u64(..).to_string();
     let consume = format!("consume {log} --subscription {name} --until-end --park {park}");
+    folder.write("split.toml", "allow_split_groups = true");
+    let (ordered, consume) = (consume.clone(), format!("{consume} --config split.toml"));
     let resize = format!("resize {log} --partitions 3");
     folder.pipe("k\na\n", &format!("send {log} --key k")).ok();
     folder.run(&format!("{resize} --subscription {name}")).fails(&["has no committed offsets"]);
@@ -62,4 +64,9 @@ fn a_topic_grows_only_when_its_subscriptions_are_drained() {
     let resized = folder.run(&format!("{resize} --subscription {name} --json")).json();
     assert_eq!(resized, [json!({"from": 2, "to": 3, "drained": [name]})]);
     assert!(folder.ok(&resize).contains("already has 3 partitions"));
+
+    folder.run(&ordered).ok();
+    folder.pipe("k\na\n", &format!("send {log} --key k")).ok();
+    let resized = folder.run(&format!("resize {log} --partitions 5 --json")).json();
+    assert_eq!(resized, [json!({"from": 3, "to": 5, "drained": []})]);
 }

@@ -51,8 +51,7 @@ fn topic(name: &str) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     let name = format!("independence-{name}-{:x}", fastrand::u64(..));
     let options =
         procession::KafkaLog::connect(brokers, &name).create(std::num::NonZero::<u32>::MIN, 1);
-    let options = options.topic_config("retention.ms", "-1").growth_barrier(1);
-    // By default, members notice added partitions only after five minutes.
+    let options = options.topic_config("retention.ms", "-1");
     let options = options.set("topic.metadata.refresh.interval.ms", "500");
     let log = options.connect_blocking().unwrap();
     (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str()).count_attempts()))

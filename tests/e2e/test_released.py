@@ -41,7 +41,7 @@ WRITES = (
     "dead redrive --log PARK key1",
     "dead discard --log PARK --yes key1",
 )
-# Kafka's own tools do these. It grows only a drained topic.
+# Kafka's own tools do these. It grows only a topic that the release has drained.
 WRITES_EXCEPT_KAFKA = (
     "create LOG",
     "migrate DATABASE",

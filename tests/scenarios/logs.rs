@@ -154,8 +154,7 @@ impl Logs {
                 .set("heartbeat.interval.ms", "100")
                 .set("topic.metadata.refresh.interval.ms", "500")
         };
-        let partitions = scenario.partitions;
-        let source = topic(name.clone(), partitions).growth_barrier(partitions).await?;
+        let source = topic(name.clone(), scenario.partitions).await?;
         let controls = match scenario.has(Feature::StoredControls) {
             true => Some(topic(format!("{name}-controls"), 1).await?),
             false => None,

@@ -451,9 +451,10 @@ impl Author {
         let (key, nth) = (self.key(), self.random.usize(..3));
         let some = (self.random.u8(..4) > 0).then_some(key);
         if self.resizes && self.random.u8(..5) == 0 {
-            // Kafka keeps order only if the count is multiplied.
-            let doubled = (self.count * 2).min(scenario.partitions * 4);
-            self.count = if scenario.has(Feature::Kafka) { doubled } else { self.random.u32(1..6) };
+            let count = self.random.u32(1..6);
+            // A topic cannot shrink.
+            self.count =
+                if scenario.has(Feature::Kafka) { (self.count + count).min(12) } else { count };
             return Command::Resize(self.count);
         }
         if scenario.has(Feature::Retention) && self.random.u8(..5) == 0 {

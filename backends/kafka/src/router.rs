@@ -1,9 +1,8 @@
 //! Partitioners that are compatible with common Kafka clients.
 
 use std::num::NonZeroU32;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use procession_core::{Router, RouterId};
+use procession_core::{KnownHash, Router, RouterId};
 
 /// The Java client's default partitioner (murmur2), which an empty topic gets. Matches
 /// librdkafka's `partitioner=murmur2` and `murmur2_random`.
@@ -16,7 +15,7 @@ impl Router for Murmur2 {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        (murmur2(key) & 0x7fff_ffff) % partitions
+        KnownHash::Murmur2.route(key, partitions)
     }
 }
 
@@ -33,7 +32,7 @@ impl Router for ConsistentCrc32 {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        crc32fast::hash(key) % partitions
+        KnownHash::Crc32.route(key, partitions)
     }
 }
 
@@ -48,43 +47,8 @@ impl Router for Fnv1a {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-        let hash = key.iter().fold(0x811c_9dc5, step);
-        // The absolute value, which differs from masking the sign bit.
-        hash.cast_signed().unsigned_abs() % partitions
+        KnownHash::Fnv1a.route(key, partitions)
     }
-}
-
-/// Whether a key that is in partition q after `count` has doubled was in q mod `count`, as far as a sample shows.
-pub(crate) fn splits_partitions(router: &dyn Router, count: u32) -> bool {
-    let doubled = count.checked_mul(2).and_then(NonZeroU32::new);
-    let Some((count, doubled)) = NonZeroU32::new(count).zip(doubled) else { return true };
-    let splits = |n: u32| {
-        let key = format!("{:016}", murmur2(&n.to_be_bytes()));
-        router.route(key.as_bytes(), doubled) % count == router.route(key.as_bytes(), count)
-    };
-    // A router that accepts only its application's keys cannot be sampled.
-    catch_unwind(AssertUnwindSafe(|| (0..64).all(splits))).unwrap_or(true)
-}
-
-fn murmur2(data: &[u8]) -> u32 {
-    const M: u32 = 0x5bd1_e995;
-    let mut hash = 0x9747_b28c ^ data.len() as u32;
-    let (words, rest) = data.as_chunks::<4>();
-    for word in words {
-        let mut k = u32::from_le_bytes(*word).wrapping_mul(M);
-        k ^= k >> 24;
-        hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
-    }
-    for (at, byte) in rest.iter().enumerate() {
-        hash ^= u32::from(*byte) << (8 * at);
-    }
-    if !rest.is_empty() {
-        hash = hash.wrapping_mul(M);
-    }
-    hash ^= hash >> 13;
-    hash = hash.wrapping_mul(M);
-    hash ^ (hash >> 15)
 }
 
 #[cfg(test)]

@@ -87,8 +87,16 @@ fn engine(workers: usize, concurrency: usize, store: Arc<SlowStore>) -> Arc<Engi
     let (log, partition) = (LogUuid::from_u128(1), PARTITION.partition);
     let key = Arc::new(Key { subscription, log, partition });
     let (progress, asked) = (Progress::at(Offset::ZERO), Asked::default());
-    let accepted =
-        Accepted { claim: CLAIM, key, progress, end: None, keys: None, asked, had_pointer: false };
+    let accepted = Accepted {
+        claim: CLAIM,
+        key,
+        progress,
+        end: None,
+        keys: None,
+        asked,
+        had_pointer: false,
+        growth: None,
+    };
     let start = |_| ready(Ok(accepted.clone())).boxed().shared();
     for (_, claim) in engine.locked(|state| state.assignment().start_claims(start)) {
         assert!(claim.now_or_never().is_some());

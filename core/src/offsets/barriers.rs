@@ -3,19 +3,17 @@
 //! Only the first record of such a group names its predecessor. If that record is passed, the next ones do not wait.
 
 use super::access::Access;
-use crate::Error;
-use crate::dead_letter::{end_of, read_next};
-use crate::log::{Chunk, Log, Position};
+use crate::dead_letter::read_next;
+use crate::log::{Chunk, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
 use crate::sorted_map::SortedMap;
-use crate::types::{IsolatedProgress, Offset, Partition, Progress, Timestamp};
+use crate::types::{IsolatedProgress, Offset, Partition, Progress};
+use crate::{Error, ErrorKind};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
                              position, or leave one member running and repeat the seek for all partitions";
-const ACROSS_GROWTH: &str = "records from before it would run after their successors in an added partition; seek \
+const ACROSS_GROWTH: &str = "records from before it would run after their successors in other partitions; seek \
                              all partitions, to the earliest offset or to a time";
-/// How long a producer may route by the old partition count: Kafka's default `metadata.max.age.ms`.
-const GROWTH_NOTICED_WITHIN_MS: i64 = 300_000;
 
 /// The progress of a subscription as it will be after a change.
 pub(super) struct Planned<'a> {
@@ -41,9 +39,8 @@ impl<'a> Planned<'a> {
     pub(super) async fn conflict(&mut self) -> Result<Option<(Partition, String)>, Error> {
         let resizes = self.access.log.resizes().await?;
         let resizes: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
-        let mut first_times = SortedMap::new();
         for (partition, to) in self.moved.clone() {
-            if self.replays_across_growth(partition, to, &mut first_times).await? {
+            if self.replays_across_growth(partition, to).await? {
                 let cause = if self.is_live { ACROSS_RESIZE } else { ACROSS_GROWTH };
                 return Ok(Some((partition, cause.to_owned())));
             }
@@ -57,32 +54,37 @@ impl<'a> Planned<'a> {
     }
 
     /// For a log that lists no resizes: whether the replay may include keys that have since moved to a partition that
-    /// does not repeat. `first_times` caches the log time of each added partition's first record.
+    /// does not repeat.
     async fn replays_across_growth(
         &mut self,
         partition: Partition,
         to: Offset,
-        first_times: &mut SortedMap<Partition, Option<Timestamp>>,
     ) -> Result<bool, Error> {
-        let log = &*self.access.log;
-        let Growth::Multiples { original } = log.growth() else { return Ok(false) };
-        let (mut grown_at, count) = (None, log.readable_partitions().get());
-        // Each count is a multiple of the original one, so keys move only to these.
-        let children = (partition.get()..count).step_by(original.max(1) as usize).skip(1);
-        for child in children.map(Partition::new) {
-            if self.moved.contains_key(&child) || !self.is_live && !self.has_finished(child).await?
-            {
-                continue;
-            }
-            if !first_times.contains_key(&child) {
-                first_times.insert(child, first_time(log, child).await?);
-            }
-            grown_at = grown_at.max(first_times[&child]);
+        let count = self.access.log.readable_partitions();
+        if self.access.log.growth() == Growth::Coordinated
+            || self.moved.len() >= count.get() as usize
+        {
+            return Ok(false);
         }
-        let Some(time) = grown_at else { return Ok(false) };
-        let noticed = time.as_millis().saturating_add(GROWTH_NOTICED_WITHIN_MS);
-        let end = end_of(log, partition, Position::Time(Timestamp::from_millis(noticed))).await?;
-        Ok(to < end && to < self.stored(partition).await?.0.end())
+        let progress = match self.access.read(partition).await {
+            // A consumer with such a store stops at a growth.
+            Err(error) if error.kind() == ErrorKind::Unsupported => None,
+            read => read?,
+        };
+        let Some(progress) = progress.filter(|progress| to < progress.end()) else {
+            return Ok(false);
+        };
+        if !progress.growth().is_some_and(|mark| mark.may_have_moved(to, count)) {
+            return Ok(false);
+        }
+        for other in (0..count.get()).map(Partition::new) {
+            if !self.moved.contains_key(&other)
+                && (self.is_live || self.has_finished(other).await?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn has_finished(&mut self, partition: Partition) -> Result<bool, Error> {
@@ -200,19 +202,6 @@ impl<'a> Planned<'a> {
         }
         Ok(&self.stored[&partition])
     }
-}
-
-/// The log time of the partition's first record.
-async fn first_time(log: &dyn Log, partition: Partition) -> Result<Option<Timestamp>, Error> {
-    let start = end_of(log, partition, Position::Earliest).await?;
-    let end = end_of(log, partition, Position::End).await?;
-    let mut spans = [(partition, start..end)].into();
-    while let Some(chunks) = read_next(log, &mut spans).await? {
-        if let Some(first) = chunks.iter().find_map(|chunk| chunk.records.first()) {
-            return Ok(Some(first.log_time));
-        }
-    }
-    Ok(None)
 }
 
 /// Whether the next claim may restore dead letters, because the partition is or will be `moved` past their replay.

@@ -162,8 +162,7 @@ impl SubscriptionOffsets {
         next: Offset,
     ) -> Result<bool, Error> {
         let log = &self.0.log;
-        let is_resized =
-            matches!(log.growth(), Growth::Multiples { .. }) || !log.resizes().await?.is_empty();
+        let is_resized = log.growth() != Growth::Coordinated || !log.resizes().await?.is_empty();
         if !is_resized {
             return Ok(true);
         }

@@ -7,7 +7,7 @@ use super::barriers::Planned;
 use super::target::SeekTo;
 use crate::log::Position;
 use crate::runtime::BoxFuture;
-use crate::types::{Continuation, LogUuid, Marks, Offset, Partition, Progress};
+use crate::types::{Continuation, GrowthMark, LogUuid, Marks, Offset, Partition, Progress};
 use crate::{Error, ErrorKind};
 
 const ACTION: &str = "seek";
@@ -291,11 +291,11 @@ pub(super) async fn check_barriers(access: &Access, mut planned: Planned<'_>) ->
     Err(error.with_hint(format!("it could reorder keys that a resize has moved: {cause}")))
 }
 
-/// The progress after a seek. It keeps only skips and the marks that protect parked groups, the latter at any offset,
-/// because another seek may follow before the next run.
+/// The progress after a seek. It keeps only skips and the marks that protect parked and moved groups, the latter at any
+/// offset, because another seek may follow before the next run.
 pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     // A seek is the remedy for malformed marks.
-    let Marks { letters, checkpoints, .. } = progress.decode_marks();
+    let Marks { letters, checkpoints, growth, .. } = progress.decode_marks();
     // A claim skips the source records of dead letters from the checkpoint's epoch on, or of all dead letters if
     // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
     let mut checkpoints = checkpoints.unwrap_or_default();
@@ -309,7 +309,8 @@ pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     for checkpoint in &mut checkpoints {
         checkpoint.continuation = Continuation::Reset;
     }
-    let marks = Marks { letters, checkpoints: Some(checkpoints), ..Marks::default() };
+    let growth = growth.map(GrowthMark::after_seek);
+    let marks = Marks { letters, checkpoints: Some(checkpoints), growth, ..Marks::default() };
     // A skipped record that stays finished may have a dead letter, which only the next claim retires.
     let mut skipped = progress.skipped();
     skipped.retain(|offset| *offset < to);

@@ -112,6 +112,17 @@ impl IsolatedProgress {
         }
     }
 
+    /// Like [`covers`](Self::covers), for a group that is known by its hash and that of its tenant.
+    pub(crate) fn covers_hashed(&self, offset: Offset, group: u64, tenant: u64) -> bool {
+        if let Ok(index) = self.cursors.binary_search_by_key(&group, |cursor| cursor.group) {
+            return offset < self.cursors[index].next;
+        }
+        match self.tenants.binary_search_by_key(&tenant, |cursor| cursor.tenant) {
+            Ok(index) => self.tenants[index].progress.covers(offset),
+            Err(_) => self.others.covers(offset),
+        }
+    }
+
     /// The number of isolated [tenants](crate::ConsumerBuilder::tenant). Only a consumer with the tenant function can
     /// tell which groups belong to them.
     #[must_use]

@@ -6,9 +6,10 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::key_digest::StoredDigest;
+use super::marks::GROWTH;
 use super::{
-    Continuation, Epoch, HandoverMarks, KeyDigest, LogName, LogUuid, Marks, Offset, Progress,
-    Timestamp,
+    Continuation, Epoch, GrowthMark, HandoverMarks, KeyDigest, LogName, LogUuid, Marks, Offset,
+    Progress, Timestamp,
 };
 
 impl Progress {
@@ -77,6 +78,32 @@ impl Progress {
 
     pub(crate) fn handovers(&self) -> HandoverMarks {
         self.decode_marks().handovers
+    }
+
+    /// Whether the last owner keeps the order when a Kafka topic gains partitions. Not a public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn follows_growth(&self) -> bool {
+        self.growth().is_some()
+    }
+
+    pub(crate) fn growth(&self) -> Option<GrowthMark> {
+        self.decode_marks().growth
+    }
+
+    pub(crate) fn with_growth(&self, growth: Option<GrowthMark>) -> Self {
+        self.with_marks(|marks| {
+            marks.others.remove(&GROWTH);
+            marks.growth = growth;
+        })
+    }
+
+    /// A copy with padding instead of its growth mark, so that an executor reserves the size of any.
+    pub(crate) fn with_room_for_growth(&self) -> Self {
+        self.with_marks(|marks| {
+            marks.others.insert(GROWTH, Bytes::from_static(&[0; GrowthMark::BYTES_MAX]));
+            marks.growth = None;
+        })
     }
 
     /// See [`Marks::left_by_seek`].

@@ -17,6 +17,7 @@
 //! 102 left         progress                           what a seek replaced during a replay of dead letters
 //! 103 committer    epoch: varint                      the checkpoints' epoch before they were reset
 //! 104 handovers    n x (epoch, seconds: varint)        claims whose turns ran on after a handoff; see `HandoverMarks`
+//! 105 growth       see `growth_mark.rs`               the partition count of a Kafka topic, and a change of it
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
@@ -31,7 +32,7 @@ use bytes::Bytes;
 
 use super::key_digest::StoredDigest;
 use super::progress::{put_varint, take_varint};
-use super::{Checkpoint, Epoch, Fingerprint, LogName, Offset, Progress, Timestamp};
+use super::{Checkpoint, Epoch, Fingerprint, GrowthMark, LogName, Offset, Progress, Timestamp};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
@@ -47,6 +48,7 @@ const FINISHED: u8 = 101;
 const LEFT: u8 = 102;
 const COMMITTER: u8 = 103;
 const HANDOVERS: u8 = 104;
+pub(super) const GROWTH: u8 = 105;
 
 /// The claims whose entries in the stored controls count, each with the time at which its turns are cancelled. That
 /// time is stored in whole seconds.
@@ -80,7 +82,8 @@ pub(crate) struct Marks {
     /// See [`Progress::committer`].
     pub(crate) committer: Option<Epoch>,
     pub(crate) handovers: HandoverMarks,
-    /// Entries with unknown tags.
+    pub(crate) growth: Option<GrowthMark>,
+    /// Entries with unknown tags, and the room for `growth`.
     pub(crate) others: BTreeMap<u8, Bytes>,
 }
 
@@ -181,6 +184,9 @@ impl Marks {
             let numbers = self.handovers.iter().flat_map(|(epoch, at)| [epoch.get(), seconds(at)]);
             put(HANDOVERS, varints(numbers));
         }
+        if let Some(growth) = self.growth {
+            put(GROWTH, growth.to_bytes());
+        }
         // This must be last: an empty list matters only beside other marks, where it distinguishes this writer from an
         // older one.
         if let Some(all) = &self.checkpoints
@@ -221,6 +227,7 @@ impl Marks {
             HANDOVERS => {
                 self.handovers = std::iter::from_fn(|| take_handover(&mut value)).collect();
             }
+            GROWTH if let Some(growth) = GrowthMark::read(value) => self.growth = Some(growth),
             _ => _ = self.others.insert(tag, Bytes::copy_from_slice(value)),
         }
         Some(())

@@ -7,6 +7,7 @@ mod filter;
 mod fingerprint;
 #[cfg(test)]
 mod fuzz;
+mod growth_mark;
 mod isolated;
 mod key_digest;
 mod kinds;
@@ -27,6 +28,7 @@ pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
 pub(crate) use filter::Filter;
 pub(crate) use fingerprint::Fingerprint;
+pub(crate) use growth_mark::{GrowthMark, GrowthPhase};
 pub(crate) use isolated::TenantCursor;
 pub use isolated::{GroupCursor, IsolatedProgress};
 pub(crate) use key_digest::{KeyDigest, UnfinishedSum};

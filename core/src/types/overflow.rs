@@ -71,12 +71,17 @@ impl Progress {
         let (checked, all) =
             (plain.with_key_digest(digest).marks, plain.with_key_digest(None).marks);
         // The overflow log has every mark. Without it, only these are needed to keep order.
-        let Marks { open, letters, checkpoints, handovers, .. } = Marks::from_bytes(&all).ok()?;
-        let needed = Marks { open, letters, checkpoints, handovers, ..Marks::default() }.to_bytes();
+        let Marks { open, letters, checkpoints, handovers, growth, .. } =
+            Marks::from_bytes(&all).ok()?;
+        let least = Marks { open, letters, checkpoints, handovers, ..Marks::default() };
+        let needed = Marks { growth, ..least.clone() }.to_bytes();
         let with = |marks: &Bytes| {
             small.with_other_marks(marks).with_skipped(&skipped).with_committer(self.committer())
         };
-        [checked, all, needed].iter().map(with).find(|it| it.to_bytes().len() <= bytes_max)
+        [checked, all, needed, least.to_bytes()]
+            .iter()
+            .map(with)
+            .find(|it| it.to_bytes().len() <= bytes_max)
     }
 
     /// A copy without cursors or a pointer, from which a claim continues as it does after a seek.

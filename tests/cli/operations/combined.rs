@@ -61,7 +61,7 @@ mod kafka {
         let brokers = std::env::var("PROCESSION_KAFKA").unwrap();
         let name = format!("combined-{:x}", RandomState::new().hash_one(0));
         let options = KafkaLog::connect(&brokers, &name).create(NonZeroU32::MIN, 1);
-        (options.growth_barrier(1).connect_blocking().unwrap(), name)
+        (options.connect_blocking().unwrap(), name)
     }
 
     #[test]

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures::future::select;
-use procession::backend::{Growth, RoutingEpoch};
-use procession::{GroupKey, Handle, SubscriptionOffsets};
+use procession::GroupKey;
 
 use super::*;
 
@@ -156,45 +155,4 @@ fn a_seek_of_all_partitions_must_not_pass_the_successors_of_what_it_replays() {
     site.run_to_end(site.member(), false);
     let seek = site.log.offsets("test").seek(SeekTo::Offset(Offset::new(3)));
     assert_eq!(site.world.block_on(seek.execute()).unwrap_err().kind(), ErrorKind::Unsupported);
-}
-
-/// Grows like a topic with a growth barrier: it lists no resizes.
-fn topic(log: &MemoryLog) -> Hooked<MemoryLog> {
-    let topic = Hooked::new(log.clone()).with_growth(Growth::Multiples { original: 1 });
-    topic.on_read(async |log, wants, max| {
-        let mut chunks = log.read(&wants, max).await?;
-        for stored in chunks.iter_mut().flat_map(|chunk| &mut chunk.records) {
-            stored.routing = RoutingEpoch::FIRST;
-        }
-        Ok(chunks)
-    })
-}
-
-#[test]
-fn a_grown_topic_refuses_to_discard_cursors_from_before_the_growth() {
-    let site = isolated(500, 2, tenants);
-    let builder = ConsumerBuilder::new("test", topic(&site.log), site.log.store());
-    assert_refused(&site, site.configure(builder));
-}
-
-#[test]
-fn a_grown_topic_refuses_to_seek_a_parent_alone_once_its_successors_have_run() {
-    let site = Site::new(1);
-    site.world.block_on(site.send(0..2, 0..5));
-    run_during(
-        &site.world,
-        site.member(),
-        |turn| site.slowly(turn),
-        async |_: &Handle| site.world.sleep(ms(1_000)).await,
-    );
-    site.world.block_on(site.log.resize(2)).unwrap();
-    site.world.block_on(site.send(0..2, 5..10));
-    let offsets = SubscriptionOffsets::new("test", topic(&site.log), site.log.store());
-    let (all, parent) = (offsets.seek(SeekTo::Earliest), offsets.seek(SeekTo::Earliest));
-    let parent = parent.partition(FIRST);
-    site.world.block_on(parent.dry_run()).unwrap();
-    site.run_to_end(site.member(), false);
-    assert_eq!(site.world.block_on(parent.execute()).unwrap_err().kind(), ErrorKind::Unsupported);
-    site.world.block_on(all.clone().partition(Partition::new(1)).dry_run()).unwrap();
-    site.world.block_on(all.execute()).unwrap();
 }

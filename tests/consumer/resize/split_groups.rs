@@ -90,8 +90,8 @@ fn split_groups_run_after_the_earlier_records_if_they_are_allowed() {
     assert_eq!(site.done("a")[..5], [0, 1, 2, 3, 4]);
 }
 
-/// Grows like a topic: it has no routing epochs, and partition 1 was added to partition 0.
-struct Grown(MemoryLog, Growth);
+/// Grows like a topic: it has no routing epochs.
+struct Grown(MemoryLog);
 
 #[async_trait]
 impl Log for Grown {
@@ -117,46 +117,19 @@ impl Log for Grown {
         self.0.changed(seen).await
     }
     fn growth(&self) -> Growth {
-        self.1
-    }
-    fn has_barriers(&self, chunk: &Chunk) -> bool {
-        self.1 != Growth::Unordered && chunk.partition.get() == 1 && !chunk.records.is_empty()
-    }
-    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        let end = self.0.ends(Position::End).await?[0];
-        Ok(vec![Barrier::after_all(chunk.records[0].offset..chunk.next, Partition::new(0), end)])
+        Growth::Unordered
     }
 }
 
-fn grown(site: &Site, growth: Growth) -> ConsumerBuilder {
-    site.configure(ConsumerBuilder::new("test", Grown(site.log.clone(), growth), site.log.store()))
-}
-
-#[test]
-fn a_growth_barrier_follows_a_group_that_moves_and_stops_at_one_that_is_split() {
-    for is_split in [false, true] {
-        let site = Site::new(2);
-        for number in 0..20 {
-            let partition = if is_split { number % 2 } else { number / 10 };
-            let batch = Batch::one(Partition::new(partition), event(number, number));
-            site.world.block_on(site.log.append(batch));
-        }
-        let builder = grown(&site, Growth::Multiples { original: 1 }).ordering_header("account");
-        let result = site.world.block_on(builder.until_end().run_local(|it| site.slowly(it)));
-        if is_split {
-            assert_stopped_in_order(&site, result);
-        } else {
-            result.unwrap();
-            site.effects.assert_ordered_and_complete(20);
-        }
-    }
+fn grown(site: &Site) -> ConsumerBuilder {
+    site.configure(ConsumerBuilder::new("test", Grown(site.log.clone()), site.log.store()))
 }
 
 #[test]
 fn global_order_stops_when_a_log_without_barriers_grows() {
     let site = Site::new(1);
     let ran = RefCell::new(0);
-    let run = grown(&site, Growth::Unordered).global_order().run_local(async |_| {
+    let run = grown(&site).global_order().run_local(async |_| {
         *ran.borrow_mut() += 1;
         Err(Failure::permanent("it ran"))
     });

@@ -11,7 +11,6 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
 use super::commands::with_grants;
-use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
 use super::partitioner::Partitioner;
 use super::source_check::{SourceCheck, starts_with_claim};
@@ -36,8 +35,8 @@ impl KafkaOptions {
     /// instead.
     ///
     /// # Errors
-    /// - [`Config`](ErrorKind::Config): properties are unknown, reserved or conflicting, the topic
-    ///   name is invalid, or its partition count does not fit [`growth_barrier`](Self::growth_barrier).
+    /// - [`Config`](ErrorKind::Config): properties are unknown, reserved or conflicting, or the topic
+    ///   name is invalid.
     /// - [`Unavailable`](ErrorKind::Unavailable): no broker responded within
     ///   [`connect_within`](Self::connect_within).
     /// - [`NotFound`](ErrorKind::NotFound): the topic does not exist, and [`create`](Self::create)
@@ -168,7 +167,6 @@ fn open_topic(
     }
     let partitions = count_partitions(&metadata_client, &options.topic, deadline, is_new)
         .map_err(|error| with_grants(error, &options))?;
-    check_multiple(&options, partitions.get(), &operation)?;
     // The wait for a new topic may have used up the time.
     let deadline = if is_new { Instant::now() + options.connect_within } else { deadline };
     let described = describe(&metadata_client, &options.topic, deadline);
@@ -271,6 +269,7 @@ pub(super) fn assemble(
         cleanup: Mutex::new(cleanup),
         cleanup_read_at: Mutex::default(),
         source_check: SourceCheck::default(),
+        count_lane: Lane::new(),
         clients: Arc::clone(clients),
     }))
 }

@@ -13,12 +13,9 @@ impl KafkaLog {
     /// Checks that partitions can be added without reordering keys: these `subscriptions` have finished every
     /// record and have no parked groups, no transaction is open, and nothing is appended during the check.
     ///
-    /// [`resize`](Log::resize) checks all subscriptions that it [can list](crate::KafkaStore::lists_all). To choose
-    /// them, call this and then [`add_partitions`](Self::add_partitions). Neither sees idle producers, or progress in
-    /// another store.
-    ///
-    /// `resize` skips the check if the log has a barrier or no subscription. If ACLs may hide
-    /// subscriptions, it warns; name them here instead.
+    /// Subscriptions of this library keep the order without that. [`resize`](Log::resize) checks the other consumer
+    /// groups that it [can list](crate::KafkaStore::lists_all), and warns if ACLs may hide some. To choose them, call
+    /// this and then [`add_partitions`](Self::add_partitions). Neither sees idle producers, or progress in another store.
     ///
     /// # Cancel safety
     /// Cancel safe: it only reads.
@@ -46,14 +43,13 @@ impl KafkaLog {
     }
 
     /// Raises the partition count to `partitions`, without checking the subscriptions as [`resize`](Log::resize) does.
-    /// Keys that move can be reordered, unless the topic is [drained](Self::check_drained) or the members use a
-    /// [barrier](crate::KafkaOptions::growth_barrier).
+    /// Other clients' consumers can reorder keys that move, unless the topic is [drained](Self::check_drained).
     ///
     /// # Cancel safety
     /// If the future is dropped, the partitions may have been added. The call can be repeated.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) for a count that Kafka or the barrier does not allow,
+    /// [`Config`](ErrorKind::Config) for a count that Kafka does not allow,
     /// [`Denied`](ErrorKind::Denied) without the Alter permission, and a retryable error if the brokers do not respond.
     pub async fn add_partitions(&self, partitions: u32) -> Result<(), Error> {
         let state = Arc::clone(&self.0.state);
@@ -63,10 +59,30 @@ impl KafkaLog {
         Ok(())
     }
 
+    /// Those of these consumer groups that must be [drained](Self::check_drained) before the topic grows: the groups of
+    /// other clients and earlier releases, and subscriptions that are set to ignore the order of keys that move.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Those of [`lag`](Self::lag).
+    pub async fn must_drain<'a>(&self, subscriptions: &[&'a str]) -> Result<Vec<&'a str>, Error> {
+        let mut others = Vec::new();
+        for name in subscriptions {
+            let progress: Vec<_> =
+                self.store().progress(name).await?.into_iter().flatten().collect();
+            if progress.is_empty() || !progress.iter().all(Progress::follows_growth) {
+                others.push(*name);
+            }
+        }
+        Ok(others)
+    }
+
     pub(super) async fn resize_in_order(&self, partitions: u32) -> Result<(), Error> {
         let refresh = self.0.state.refresher();
         let current = spawn_blocking("resize the topic", refresh).await?.partitions.get();
-        if partitions > current && self.options().growth_barrier.is_none() {
+        if partitions > current {
             let (store, keys) = (self.store(), self.store().list().await?);
             if !store.lists_all().await {
                 tracing::warn!(
@@ -77,8 +93,9 @@ impl KafkaLog {
                 );
             }
             let names: BTreeSet<_> = keys.iter().map(|key| &*key.subscription).collect();
-            if !names.is_empty() {
-                self.check_drained(&Vec::from_iter(names)).await?;
+            let others = self.must_drain(&Vec::from_iter(names)).await?;
+            if !others.is_empty() {
+                self.check_drained(&others).await?;
             }
         }
         self.add_partitions(partitions).await

@@ -7,18 +7,19 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, ErrorKind, Growth, Log,
-    LogInfo, LogUuid, Offset, Partition, Position, Producer, Version, Want,
+    LogInfo, LogUuid, Offset, Partition, Position, Producer, Resize, Version, Want,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::origins;
 use super::partitioner::Partitioner;
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
-use super::{growth, origins};
 use crate::cluster::{Clients, MetadataClient, describe, name_hash, without_id};
 use crate::config::KafkaOptions;
 use crate::support::errors::{from_code, kind_of};
+use crate::support::pool::Lane;
 use crate::support::{lock, spawn_blocking};
 
 /// Transaction markers leave gaps in most reads of some topics, so a gap refreshes the cleanup policy only this often.
@@ -50,8 +51,8 @@ const CLEANUP_READ_EVERY: Duration = Duration::from_secs(1);
 ///
 /// All producers of a topic must use the same partitioner, so the log adopts the topic's; see [`KafkaOptions::router`].
 ///
-/// [`resize`](Log::resize) only adds partitions. Unless [`KafkaOptions::growth_barrier`] is set, stop the producers
-/// first: it refuses while a subscription is not [drained](Self::check_drained).
+/// [`resize`](Log::resize) only adds partitions. Subscriptions keep the order of keys that move. It refuses while the
+/// consumer group of another client is not [drained](Self::check_drained).
 ///
 /// # Durability
 /// [`Replicated`](procession_core::Durability::Replicated): a receipt means that all in-sync
@@ -133,6 +134,8 @@ pub(super) struct Shared {
     pub(super) cleanup_read_at: Mutex<Option<Instant>>,
     pub(super) source_check: SourceCheck,
     pub(super) clients: Arc<Clients>,
+    /// Its own, so that a partition without a leader does not delay the count.
+    pub(super) count_lane: Lane,
 }
 
 impl KafkaLog {
@@ -286,20 +289,21 @@ impl Log for KafkaLog {
     }
 
     fn growth(&self) -> Growth {
-        self.options()
-            .growth_barrier
-            .map_or(Growth::Unordered, |original| Growth::Multiples { original })
+        Growth::Unordered
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        let refresh = self.0.state.refresher();
+        let count = move |_| refresh().map(|_| Vec::new());
+        self.0.clients.pool().run(self.0.count_lane, "count the partitions", count).await
     }
 
     fn has_barriers(&self, chunk: &Chunk) -> bool {
-        let is_added = |original| chunk.partition.get() >= original;
-        self.options().growth_barrier.is_some_and(is_added) && !chunk.records.is_empty()
-            || self.0.source_check.refuses(self, chunk)
+        self.0.source_check.refuses(self, chunk)
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        self.0.source_check.check(self, chunk)?;
-        growth::barriers(&self.0.state, chunk).await
+        self.0.source_check.check(self, chunk).map(|()| Vec::new())
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

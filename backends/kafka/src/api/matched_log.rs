@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, ErrorKind, Growth, Log,
-    LogInfo, LogUuid, Offset, Partition, Position, Version, Want,
+    LogInfo, LogUuid, Offset, Partition, Position, Resize, Version, Want,
 };
 
 use super::log::KafkaLog;
@@ -113,6 +113,12 @@ impl Log for MatchedLog {
         self.log.growth()
     }
 
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        let gone =
+            |error: Error| if error.kind() == ErrorKind::NotFound { self.gone() } else { error };
+        self.log.resizes().await.map_err(gone)
+    }
+
     fn has_barriers(&self, chunk: &Chunk) -> bool {
         self.log.has_barriers(chunk)
     }
@@ -120,7 +126,7 @@ impl Log for MatchedLog {
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
         if self.is_source() {
             match self.if_present(self.log.barriers(chunk).await).await {
-                // Without a growth barrier, only the source check fails in this way.
+                // Only the source check fails in this way.
                 Err(error) if error.kind() == ErrorKind::Config => {
                     self.is_claimed.store(true, Ordering::SeqCst);
                 }

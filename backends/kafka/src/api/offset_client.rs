@@ -1,6 +1,6 @@
 //! Reads and writes a consumer group's commits without joining it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -52,24 +52,32 @@ pub(super) async fn keys_of(
     .await
 }
 
-/// The progress of `key`, whose log is `topic`. The client is `kept` for the next call, because barriers poll this.
+/// The progress of `keys`, which are of one subscription and of the log `topic`. It does not wait for commits that a
+/// transaction has pending. The client is `kept` for the next call, because barriers poll this.
 pub(super) async fn progress_of(
     log: &KafkaLog,
     kept: Arc<Mutex<Option<OffsetClient>>>,
-    key: &Key,
+    keys: &[Key],
     topic: Arc<LogInfo>,
-) -> Result<Option<Progress>, Error> {
-    let (log, key, operation) = (log.clone(), key.clone(), "read progress");
+) -> Result<Vec<Option<Progress>>, Error> {
+    let (log, keys, operation) = (log.clone(), keys.to_vec(), "read progress");
     spawn_blocking(operation, move || {
         let mut kept = lock(&kept);
-        let client = match kept.take().filter(|client| client.group == *key.subscription) {
+        let group = &*keys[0].subscription;
+        let client = match kept.take().filter(|client| client.group == group) {
             Some(client) => client,
-            None => OffsetClient::new(log, &key.subscription, operation)?,
+            None => OffsetClient::with(
+                log,
+                group,
+                operation,
+                &[("isolation.level", "read_uncommitted")],
+            )?,
         };
         // After a failure the client is dropped: it may only know brokers that are gone.
-        let progress = client.read_in(&topic, key.partition)?.metadata.progress;
+        let found = client.read_in(&topic, &keys.iter().map(|key| key.partition).collect())?;
         *kept = Some(client);
-        Ok(progress)
+        let found: BTreeMap<_, _> = found.into_iter().collect();
+        Ok(keys.iter().map(|key| found.get(&key.partition)?.metadata.progress.clone()).collect())
     })
     .await
 }
@@ -163,8 +171,17 @@ pub(super) struct OffsetClient {
 
 impl OffsetClient {
     pub(super) fn new(log: KafkaLog, group: &str, operation: &'static str) -> Result<Self, Error> {
+        Self::with(log, group, operation, &[])
+    }
+
+    fn with(
+        log: KafkaLog,
+        group: &str,
+        operation: &'static str,
+        properties: &[(&str, &str)],
+    ) -> Result<Self, Error> {
         check_subscription(group, operation)?;
-        let fixed = [("group.id", group), ("enable.auto.commit", "false")];
+        let fixed = [&[("group.id", group), ("enable.auto.commit", "false")], properties].concat();
         let config = log.options().settings.client(&[], &fixed);
         let consumer = Consumer::new(&config).map_err(|cause| error(operation, cause))?;
         Ok(Self { consumer, log, group: group.to_owned(), operation })
@@ -181,26 +198,24 @@ impl OffsetClient {
     }
 
     pub(super) fn read(&self, partition: Partition) -> Result<DecodedCommit, Error> {
-        self.read_in(&self.log.info(), partition)
-    }
-
-    fn read_in(&self, topic: &LogInfo, partition: Partition) -> Result<DecodedCommit, Error> {
+        let topic = self.log.info();
         let mut list = TopicPartitionList::new();
         list.add_partition(&topic.name, partition.get().cast_signed());
         let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
-        Ok(self.in_topic(topic, vec![(partition, found)])?.remove(0).1)
+        Ok(self.in_topic(&topic, vec![(partition, found)])?.remove(0).1)
     }
 
     /// Leaves out the partitions that have no commit.
-    pub(super) fn read_some(
+    pub(super) fn read_in(
         &self,
+        topic: &LogInfo,
         partitions: &BTreeSet<Partition>,
     ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
         let mut list = TopicPartitionList::new();
         for partition in partitions {
-            list.add_partition(self.log.topic(), partition.get().cast_signed());
+            list.add_partition(&topic.name, partition.get().cast_signed());
         }
-        self.in_topic(&self.log.info(), self.committed(list)?)
+        self.in_topic(topic, self.committed(list)?)
     }
 
     pub(super) fn read_all(&self) -> Result<Vec<(Partition, DecodedCommit)>, Error> {

@@ -57,7 +57,7 @@ impl KafkaOptions {
     /// # Errors
     /// - Those of [`connect_blocking`](Self::connect_blocking).
     /// - [`Config`](ErrorKind::Config) for an invalid pattern, [`create`](Self::create),
-    ///   [`growth_barrier`](Self::growth_barrier), or a `group.instance.id` under [`Protocol::Consumer`].
+    ///   or a `group.instance.id` under [`Protocol::Consumer`].
     ///   [`ConsumerBuilder::following`] lists what the builder refuses.
     /// - [`Unsupported`](ErrorKind::Unsupported), here or from the run, if a matching topic has no id (before Kafka
     ///   2.8). Use [`matching`](Self::matching) there.
@@ -159,11 +159,6 @@ fn refusal(options: &KafkaOptions) -> Option<&'static str> {
     let is_static = options.settings.get("group.instance.id").is_some_and(|id| !id.is_empty());
     if options.create.is_some() {
         Some("`create` needs a topic name, not a pattern; remove it")
-    } else if options.growth_barrier.is_some() {
-        Some(
-            "`growth_barrier` needs the original partition count of each topic, which a pattern does not know; \
-             connect to the topics by name",
-        )
     } else if is_static && options.protocol == Protocol::Consumer {
         Some(
             "under the group protocol `consumer`, a member with a `group.instance.id` cannot join again after a topic was \

@@ -173,7 +173,7 @@ impl KafkaStore {
     async fn read_of_one_subscription(&self, keys: &[Key]) -> Result<Vec<Option<Progress>>, Error> {
         let partitions: BTreeSet<_> =
             keys.iter().map(|key| self.partition(key)).collect::<Result<_, _>>()?;
-        let read = move |client: &OffsetClient| client.read_some(&partitions);
+        let read = move |client: &OffsetClient| client.read_in(&client.log.info(), &partitions);
         let found = self.request(&keys[0].subscription, "read progress", read).await?;
         let mut found: BTreeMap<_, _> =
             found.into_iter().map(|(partition, commit)| (partition, commit.metadata)).collect();

@@ -20,7 +20,7 @@ pub(super) struct TopicState {
     pub(super) metadata_client: Arc<MetadataClient>,
     pub(super) info: Mutex<Arc<LogInfo>>,
     pub(super) reader: Reader,
-    /// Queries high watermarks, for barriers and lag. The ends of `reader` stop at an open transaction.
+    /// Queries high watermarks, for lag and the survey after a growth. The ends of `reader` stop at an open transaction.
     pub(super) watermarks: Reader,
     pub(super) producer: Arc<SharedProducer>,
     /// Held by the background refresh, so that only one runs.
@@ -62,14 +62,13 @@ impl TopicState {
     }
 
     /// For a member of these topics, by log id. Its own client finds added partitions, but does not tell the logs.
-    /// With a barrier, the owner of an old partition needs the count too: to isolate keys, order redrives and check seeks.
     pub(super) fn refresh_for_member(topics: Vec<Weak<Self>>) -> RefreshCounts {
         Box::new(move |owned| {
             for (log, topic) in (0..).zip(&topics) {
                 let Some(state) = topic.upgrade() else { continue };
                 let count = state.info().partitions.get();
                 let is_new = |it: &PartitionId| it.log.get() == log && it.partition.get() >= count;
-                if state.options.growth_barrier.is_some() || owned.iter().any(is_new) {
+                if owned.iter().any(is_new) {
                     Self::refresh_in_background(topic);
                 }
             }

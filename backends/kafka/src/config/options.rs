@@ -13,7 +13,7 @@ use super::oauth::{OAuthToken, Tokens};
 use super::protocol::Protocol;
 use super::reserved;
 use super::settings::{Settings, refuse_all};
-use crate::router::{Murmur2, splits_partitions};
+use crate::router::Murmur2;
 
 /// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
 /// They apply to all producers and members of the log.
@@ -74,7 +74,6 @@ pub struct KafkaOptions {
     pub(crate) progress_bytes_max: usize,
     pub(crate) connect_within: Duration,
     /// The partition count before the topic grew. Not zero once the options are checked.
-    pub(crate) growth_barrier: Option<u32>,
     pub(crate) park_retention: Option<Duration>,
     /// For a topic that was just created, until when some brokers may not show it.
     pub(crate) shown_by: Option<Instant>,
@@ -93,7 +92,6 @@ impl KafkaOptions {
             protocol: Protocol::default(),
             progress_bytes_max: 4096,
             connect_within: Duration::from_secs(10),
-            growth_barrier: None,
             park_retention: None,
             shown_by: None,
         }
@@ -235,63 +233,6 @@ impl KafkaOptions {
         self
     }
 
-    /// Keeps keys in order while the topic grows from `original_partitions` to a multiple of it, once or repeatedly.
-    /// Off by default. Set it on every member **before** the topic grows.
-    ///
-    /// After each fetch from an added partition `q`, a member reads the high watermark of partition
-    /// `q % original_partitions`, and starts the fetched records only when the subscription has committed everything
-    /// below it. A key that is parked there waits until it is redriven. So added partitions have more
-    /// latency, and a stuck record delays the partitions that were split from its own.
-    ///
-    /// # Ordering
-    /// A record is finished before the next one of its key starts, provided that:
-    /// - all producers send a key to the same hash modulo the partition count, and each growth multiplies the count;
-    /// - the record was acknowledged by all in-sync replicas before the next one was sent to the new partition;
-    /// - the key never returns to its old partition, as it does if a second producer still has the old count;
-    /// - this setting stays until every producer has switched, and the older records are finished and not parked.
-    ///
-    /// If the count is not a multiple of `original_partitions`, connecting fails with [`Config`](ErrorKind::Config),
-    /// and so does a running member at its first record of an added partition.
-    ///
-    /// Repeats and zombies remain possible. Keep the setting for as long as you may replay the
-    /// older records: it also covers restarts, replays and new subscriptions.
-    ///
-    /// # Waiting
-    /// Partition `q % original_partitions` is the *parent* of `q`, and never waits for it.
-    ///
-    /// - A record of an added partition waits for its parent's backlog, and for up to one more
-    ///   `commit_every` and a poll of the parent's progress (100 to 500 ms). Each fetch costs one
-    ///   more request per parent.
-    /// - A group that lags in a parent is isolated within 2 s, and then delays only itself. One
-    ///   that cannot be isolated stalls all partitions that descend from its own, and so does an
-    ///   open transaction. `Handle::status` shows the barrier, and `Warning::BarrierWaits` reports
-    ///   it after 30 s.
-    /// - The new records of a key that is parked in the parent stay in the topic until it is
-    ///   redriven, discarded or released.
-    /// - With `until_end`, while producers write, a barrier can lie beyond the end at which the
-    ///   parent stops. The run then ends after 30 s with `Warning::BarrierWaits`, counts those
-    ///   groups in `Summary::groups_blocked`, and leaves their records for the next run.
-    ///
-    /// # Partition counts
-    /// - After repeated growth, keep the original count. After 4, 8 and 16, partition 13 waits for
-    ///   1 and 5. Kafka keeps no history of counts, so it also does after growth directly from 4 to
-    ///   16.
-    /// - With a count that is not a multiple of the original one, such as 4 to 6, keys that move
-    ///   between old partitions may be reordered before a running member warns and stops.
-    /// - `Log::resize` refuses a count that is not a multiple of the previous one, such as 8 to 12.
-    ///   If another tool makes that change, the members warn that order is not kept, and continue.
-    ///
-    /// # Other settings
-    /// - Your own [`router`](Self::router) must take a hash modulo the partition count. `connect` tries some keys, and
-    ///   refuses one that does not, such as a jump hash.
-    /// - Your own `store` must implement `OffsetStore::read`.
-    /// - If growth spreads an `ordering_key` over several partitions, the consumer stops.
-    /// - The setting belongs to each log. `matching` applies it to all topics.
-    pub const fn growth_barrier(mut self, original_partitions: u32) -> Self {
-        self.growth_barrier = Some(original_partitions);
-        self
-    }
-
     /// States how long a dead-letter or park topic keeps records; [`Duration::MAX`] is unlimited. Without it, a consumer
     /// refuses such a topic if it has a time limit, or if its retention cannot be read. Set it on that topic, or on the
     /// source of [`subscribe_for_production`](crate::KafkaLog::subscribe_for_production).
@@ -322,7 +263,6 @@ impl KafkaOptions {
         let mut options = self.clone().topic(topic);
         options.create = None;
         options.topic_config.clear();
-        options.growth_barrier = None;
         // The topic would get the brokers' default retention, which deletes parked records and pauses.
         options.settings.forbid_auto_create();
         options
@@ -357,14 +297,6 @@ impl KafkaOptions {
             Some(
                 "`park_retention` is below 1 ms; pass the longest retention that the brokers allow",
             )
-        } else if self.growth_barrier == Some(0) {
-            Some("`growth_barrier` is 0; pass the partition count from before the topic grew")
-        } else if self.growth_barrier.is_some_and(|count| !splits_partitions(&*self.router, count))
-        {
-            Some(
-                "`growth_barrier` cannot keep order with this router; use one that takes a hash of the key modulo \
-                 the partition count, or remove `growth_barrier` and drain the topic before it grows",
-            )
         } else {
             None
         };
@@ -391,33 +323,6 @@ impl fmt::Debug for KafkaOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_growth_barrier_is_refused_with_a_router_whose_keys_it_would_reorder() {
-        use procession_core::{SipRouter, router};
-
-        let options = || KafkaOptions::new("127.0.0.1:1".to_owned(), "topic".to_owned());
-        let ranges = || {
-            router("ranges", |key, count| {
-                Murmur2.route(key, 256.try_into().unwrap()) * count.get() / 256
-            })
-        };
-        options().router(ranges()).check().unwrap();
-        let error = options().router(ranges()).growth_barrier(4).check().unwrap_err();
-        assert!(error.to_string().contains("cannot keep order with this router"), "{error}");
-
-        let numbers =
-            router("numbers", |key, count| u32::from_be_bytes(key.try_into().unwrap()) % count);
-        for options in [
-            options(),
-            options().router(crate::ConsistentCrc32),
-            options().router(crate::Fnv1a),
-            options().router(SipRouter::new(7)),
-            options().router(numbers),
-        ] {
-            options.growth_barrier(3).check().unwrap();
-        }
-    }
 
     #[test]
     fn idle_connections_close_before_a_load_balancer_drops_them() {

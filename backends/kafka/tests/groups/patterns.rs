@@ -350,7 +350,6 @@ fn invalid_patterns_and_settings_for_one_topic_are_refused() {
         (options("("), "regular expression"),
         (options("a)|(b"), "regular expression"),
         (options(".*").create(NonZeroU32::MIN, 1), "`create`"),
-        (options(".*").growth_barrier(4), "`growth_barrier`"),
         (is_static, "`group.instance.id`"),
     ] {
         let error = block_on(options.subscribe_matching("test")).unwrap_err();

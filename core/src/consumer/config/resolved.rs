@@ -164,6 +164,16 @@ impl Config {
         self.options.extractor.as_ref()?.key_of(&stored.record, true).ok()?
     }
 
+    /// The group in which a record of the log would run. `None` if it has no key, or the filter rejects it.
+    pub(crate) fn group_of(&self, stored: &Stored) -> Option<GroupKey> {
+        if self.options.extractor.is_some() {
+            return self.ordering_key_of(stored);
+        }
+        let is_kept =
+            self.options.filter.as_ref().is_none_or(|filter| filter.keeps(&stored.record));
+        stored.key().filter(|_| is_kept).cloned()
+    }
+
     /// Whether the filter has rejected a record that was [rekeyed](Self::rekey).
     pub(crate) fn is_filtered(&self, stored: &Stored) -> bool {
         self.options.filter.is_some() && Filter::has_rejected(stored)

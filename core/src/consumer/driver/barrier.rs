@@ -3,6 +3,8 @@
 mod laggards;
 mod splits;
 
+pub(super) use splits::split_error;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +15,7 @@ use futures::{FutureExt, TryFutureExt};
 use self::splits::{SplitCheck, SplitChecks};
 use super::dead_letter::{read_earlier, read_view};
 use super::each_log::for_each_log;
+use super::growth::{confirm_count, look_up_moved};
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -20,6 +23,7 @@ use crate::consumer::state::{Applies, View};
 use crate::executor::Order;
 use crate::log::{Chunk, Position};
 use crate::resize::{Barrier, Growth, Predecessor, Resize};
+use crate::signal::Seen;
 use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
 
@@ -77,13 +81,14 @@ async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: Arc<SplitChe
     let warning = |error| Warning::BarrierUnavailable { partition: claim.partition, error };
     let check = || async {
         look_up(engine, claim, &chunk).await?;
+        confirm_count(engine, claim.partition, &chunk).await?;
         if engine.options().checks_splits() {
             splits.check(engine, claim, &chunk).await?;
         }
         Ok(())
     };
     match retry(engine, wanted, warning, || check().boxed()).await {
-        Ok(()) => engine.admit_now(claim, chunk),
+        Ok(()) => admit_surveyed(engine, claim, chunk).await,
         Err(error) if wanted() => {
             let partition = error.partition().unwrap_or(claim.partition);
             engine.fail(engine.config.in_partition(error, partition));
@@ -92,6 +97,24 @@ async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: Arc<SplitChe
         }
         Err(_) => {}
     }
+}
+
+/// Admits a chunk, in parts if the survey of a growing log cannot answer all of it yet. Other partitions may need its
+/// first records before the survey can go on.
+async fn admit_surveyed(engine: &Engine, claim: Claim, mut chunk: Chunk) {
+    let mut seen = Seen::default();
+    while let Some(next) = look_up_moved(engine, claim, &chunk) {
+        let answered = chunk.records.partition_point(|stored| stored.offset < next);
+        if answered > 0 {
+            let records = chunk.records.drain(..answered).collect();
+            engine.admit_now(claim, Chunk { partition: chunk.partition, records, next });
+        }
+        engine.surveyed.changed(&mut seen).await;
+        if engine.is_cancelled(claim) {
+            return;
+        }
+    }
+    engine.admit_now(claim, chunk);
 }
 
 /// Adds the barriers of records that are about to be admitted. They must have their own keys.

@@ -7,6 +7,7 @@ use futures::future::join;
 
 use super::barrier::look_up;
 use super::each_log::for_each_log;
+use super::growth::look_up_moved;
 use super::wait::{RETRY_AFTER, changed_before, sleep, until};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
@@ -97,6 +98,7 @@ async fn read(
 ) -> Result<(), Error> {
     let want =
         |&(claim, from, max): &Read| Want { partition: claim.partition.partition, from, max };
+    let mut awaits_survey = false;
     for mut chunk in log.read(&reads.iter().map(want).collect::<Vec<_>>(), READ_MAX).await? {
         let is_answered = |(claim, from, _): &&Read| {
             claim.partition.partition == chunk.partition && *from < chunk.next
@@ -104,14 +106,25 @@ async fn read(
         let Some(&(claim, from, _)) = reads.iter().find(is_answered) else { continue };
         if !engine.locked(|state| state.barriers().knows_from(claim, from)) {
             look_up(engine, claim, &chunk).await?;
+            if let Some(next) = look_up_moved(engine, claim, &chunk) {
+                chunk.records.retain(|stored| stored.offset < next);
+                chunk.next = next;
+                awaits_survey = true;
+            }
         }
         unserved.remove(&claim);
+        if chunk.next == from {
+            continue;
+        }
         engine.config.rekey(&mut chunk.records);
         let now = engine.runtime.now();
         engine.update(|state, effects| state.admit_backlog(claim, from, chunk, now, effects));
     }
     if unserved.len() == reads.len() {
         return Err(empty_read(engine));
+    }
+    if awaits_survey {
+        sleep(engine, WAIT_MAX).await;
     }
     // A log that answers at once must not keep the driver's other loops from running.
     yield_now().await;

@@ -77,6 +77,7 @@ pub(super) async fn claim(
         |position| retry(&engine, wanted, waits, move || log.end(partition.partition, position));
     let (mut floor, mut earliest, mut start) = (Epoch::FIRST, None, None);
     let mut is_outdated = false;
+    let number = known.origins.begin();
     config.renames.note_source(log);
     refresh_for_claim(&engine).await;
     check_removed_store(&engine, partition, &key, wanted).await?;
@@ -206,7 +207,9 @@ pub(super) async fn claim(
             if is_rewound {
                 rewind::commit(&engine, claim, &key, &progress, wanted).await?;
             }
-            return Ok(Accepted { claim, key, progress, end, keys, asked, had_pointer });
+            let growth =
+                known.origins.mark_of(&engine, (partition, number), &progress, wanted).await?;
+            return Ok(Accepted { claim, key, progress, end, keys, asked, had_pointer, growth });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
         floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;

@@ -1,20 +1,30 @@
-//! Warns when partitions were added to a log that does not keep order by itself; see [`Growth`].
+//! Notices when partitions are added to a log that does not keep order by itself; see [`Growth`].
 //!
 //! A subscription has progress in every partition that it has seen, in whichever store. So the first claim of a higher
 //! partition reveals growth, also after a restart, and reveals it only once.
 //!
 //! Such a log also stores a record wherever its sender says, so a claim brings the counts of the outputs up to date.
 
+mod count;
+mod origin;
+mod survey;
+
+pub(super) use count::{confirm_count, note_count};
+pub(super) use origin::Origins;
+pub(super) use survey::look_up_moved;
+
 use std::collections::HashMap;
 
 use futures::FutureExt;
-use futures::future::try_join_all;
+use futures::future::{join3, try_join_all};
 
+use super::each_log::for_each_log;
 use super::wait::{RETRY_AFTER, retry, sleep};
 use crate::Error;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::log::{LogInfo, Position};
+use crate::executor::Order;
+use crate::log::{Log, LogInfo, Position};
 use crate::resize::Growth;
 use crate::signal::Seen;
 use crate::store::Key;
@@ -22,8 +32,34 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, lock};
 use crate::types::{LogId, LogUuid, PartitionId};
 
+/// Watches the partition count of each log whose growth the consumer follows, and surveys it during a change.
+pub(super) async fn run(engine: &Engine) {
+    for_each_log(engine, |id, log| async move {
+        if follows(engine, &*log) {
+            let log = &*log;
+            join3(
+                count::poll(engine, id, log),
+                count::move_cuts(engine, id, log),
+                survey::run(engine, id, log),
+            )
+            .await;
+        }
+    })
+    .await;
+}
+
+/// Whether the consumer keeps the order of keys that move in this log. With `global_order`, it stops at a growth.
+fn follows(engine: &Engine, log: &dyn Log) -> bool {
+    let options = engine.options();
+    log.growth() != Growth::Coordinated
+        && !options.allows_split_groups
+        && !options.global_order
+        && engine.locked(|state| state.ordering()) != Order::Unordered
+}
+
 #[derive(Default)]
 pub(super) struct KnownPartitions {
+    pub(super) origins: Origins,
     /// The number of partitions that the subscription is known to have seen, by log.
     seen: Mutex<HashMap<LogId, (LogUuid, u32)>>,
     /// How many refreshes of the outputs were requested, and how many of those are done. One serves all that were
@@ -50,6 +86,7 @@ impl KnownPartitions {
             );
             Vec::new()
         });
+        self.origins.load(&keys);
         *lock(&self.seen) = (logs.iter().zip(&infos))
             .map(|((id, _), info)| (*id, (info.uuid, count(info, &keys))))
             .collect();
@@ -86,7 +123,7 @@ impl KnownPartitions {
     /// A partition without progress was claimed.
     pub(super) fn claimed(&self, engine: &Engine, partition: PartitionId) {
         let (log, number) = (engine.log(partition), partition.partition.get());
-        let (info, growth) = (log.info(), log.growth());
+        let info = log.info();
         let to = info.partitions.get().max(number.saturating_add(1));
         // For a log that was added after the start.
         let added = (info.uuid, engine.original_partitions(partition.log));
@@ -101,14 +138,10 @@ impl KnownPartitions {
             }
             std::mem::replace(&mut known.1, to)
         };
-        let ordered = match growth {
-            Growth::Coordinated => return,
-            Growth::Unordered => false,
-            Growth::Multiples { original } => {
-                from.is_multiple_of(original) && to.is_multiple_of(from)
-            }
-        };
-        engine.warn(&Warning::PartitionsChanged { log: info.name.clone(), from, to, ordered });
+        if log.growth() != Growth::Coordinated {
+            let ordered = follows(engine, &*log);
+            engine.warn(&Warning::PartitionsChanged { log: info.name.clone(), from, to, ordered });
+        }
     }
 }
 

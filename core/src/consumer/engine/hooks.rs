@@ -73,7 +73,9 @@ impl Engine {
             Some(_)
                 if matches!(
                     warning,
-                    Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. }
+                    Warning::GroupRejoined { .. }
+                        | Warning::TenantRejoined { .. }
+                        | Warning::PartitionsChanged { ordered: true, .. }
                 ) =>
             {
                 emit!(info);

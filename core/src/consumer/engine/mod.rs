@@ -33,15 +33,17 @@ use self::log_limiter::LogLimiter;
 use self::sources::Sources;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{Delay, Effects, Executor, KeySampler, Rates, RecordKeySplits, State};
+use super::state::{Delay, Effects, Executor, KeySampler, Rates, RecordKeySplits, State, Survey};
 use crate::dead_letter::Loader;
 use crate::executor::Load;
 use crate::log::Log;
 use crate::runtime::Runtime;
 use crate::signal::Signal;
+use crate::sorted_map::SortedMap;
 use crate::store::OffsetStore;
 use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Mutex, MutexGuard, lock};
+use crate::types::LogId;
 
 pub(crate) struct Engine {
     pub(crate) config: Arc<Config>,
@@ -91,6 +93,10 @@ pub(crate) struct Engine {
     pub(crate) record_key_splits: Mutex<RecordKeySplits>,
     /// Notified when `record_key_splits` has found one.
     pub(crate) split_found: Signal,
+    /// The survey of each log in which a change of the partition count is under way, with the generation of that change.
+    pub(crate) surveys: Mutex<SortedMap<LogId, (u64, Survey)>>,
+    /// Notified after each round of a survey.
+    pub(crate) surveyed: Signal,
     rates: Mutex<Rates>,
     watchdog: Watchdog,
     stream_driver: OnceLock<Arc<StreamDriver>>,
@@ -159,6 +165,8 @@ impl Engine {
             key_sampler: Mutex::default(),
             record_key_splits: Mutex::default(),
             split_found: Signal::default(),
+            surveys: Mutex::default(),
+            surveyed: Signal::default(),
             rates: Mutex::new(Rates::new()),
             excluded_time: ExcludedTime::default(),
             #[cfg(feature = "metrics")]

@@ -326,10 +326,10 @@ pub enum Warning {
         /// The source offset of the first of their records.
         first: Offset,
     },
-    /// The partition count of a log has changed, so keys have moved to other partitions.
+    /// A Kafka topic has gained partitions, so keys have moved. It is logged at INFO if their order is kept.
     ///
-    /// Remedy: None if order is kept. Otherwise check the keys that had unfinished records, and next time drain first
-    /// or use a barrier.
+    /// Remedy: None if order is kept. Otherwise remove `allow_split_groups`, or correct the producers' timestamps, and
+    /// check the keys that had unfinished records.
     #[non_exhaustive]
     PartitionsChanged {
         /// The name of the log.
@@ -338,8 +338,8 @@ pub enum Warning {
         from: u32,
         /// The current count.
         to: u32,
-        /// Whether [barriers](crate::Log::barriers) keep the order of those keys. If not, a key's new records can
-        /// overtake its unfinished older ones.
+        /// Whether the order of those keys is kept. It is not if the consumer is set to ignore it, or if the timestamps
+        /// of the records made partitions wait for each other. New records can then overtake unfinished older ones.
         ordered: bool,
     },
     /// In a sample of a Kafka topic, a record key has records in two of this member's partitions, so they can run in any

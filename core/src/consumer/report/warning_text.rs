@@ -47,8 +47,9 @@ impl fmt::Display for Warning {
                 f.write_str(if *ordered {
                     "their new records wait at a barrier until the older ones are finished"
                 } else {
-                    "their new records can overtake older ones that are unfinished or parked; to keep the \
-                     order, stop the producers and drain the subscription before such a change, or use a barrier"
+                    "their new records can overtake older ones that are unfinished or parked, because the \
+                     records' timestamps contradict their order, or the consumer is set to ignore that order \
+                     (`allow_split_groups`)"
                 })
             }
             Self::BarrierWaits { partition, group, offset, barrier, groups, for_how_long } => {

@@ -18,6 +18,7 @@ mod executor;
 mod failed_groups;
 #[cfg(test)]
 pub(super) mod fixtures;
+mod growth;
 mod handovers;
 mod hidden;
 mod key_history;
@@ -53,6 +54,9 @@ pub(crate) use dead_letter::{
 pub(crate) use delay::Delay;
 pub(crate) use effects::{Effects, HookCall};
 pub(crate) use executor::Executor;
+pub(crate) use growth::{
+    Basis, CountChange, Sample, Sibling, Survey, SurveyStart, Surveyed, inherit,
+};
 pub(crate) use key_history::KeyHistory;
 pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;

@@ -38,12 +38,10 @@ impl Layout {
         partition: Partition,
         stored: &Stored,
     ) -> Option<RoutingEpoch> {
-        let epoch = match (select, self.growth) {
-            (Select::All, _) => return Some(stored.routing),
-            // A multiplied count moves keys only to higher partitions.
-            (Select::Moved, Growth::Multiples { .. }) => partition.get(),
-            (Select::Moved, _) => 0,
-            (Select::InPlace, _) => u32::MAX,
+        let epoch = match select {
+            Select::All => return Some(stored.routing),
+            Select::Moved => 0,
+            Select::InPlace => u32::MAX,
         };
         let is_selected = self.has_moved(partition, stored) == matches!(select, Select::Moved);
         is_selected.then_some(RoutingEpoch::new(epoch))

@@ -12,9 +12,9 @@ use crate::output::{Output, note, phrases};
 ///
 /// A file or PostgreSQL log grows or shrinks while it is in use, and keeps the order of every key.
 ///
-/// A Kafka topic can only grow, and that cannot be undone. Stop its producers first, and restart them afterwards.
-/// The command refuses unless the subscriptions have finished every record and have no parked keys, and no
-/// transaction is open.
+/// A Kafka topic can only grow, and that cannot be undone. Subscriptions of procession keep the order of every key.
+/// Other consumer groups do not, so the command refuses unless they have finished every record and no transaction
+/// is open. If there are any, stop the producers first, and restart them afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession resize data/orders --partitions 16
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// The new partition count
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: u32,
-    /// On Kafka, a subscription that must be drained; repeatable [default: all that have committed offsets]
+    /// On Kafka, a consumer group to check; repeatable [default: all that have committed offsets]
     #[arg(long, value_name = "NAME")]
     subscription: Vec<String>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct Args {
 struct Resized {
     from: u32,
     to: u32,
-    /// The subscriptions that were checked.
+    /// The consumer groups that had to be drained.
     drained: Vec<String>,
 }
 
@@ -68,12 +68,12 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         true => format!("log {name:?} already has {count}\n"),
         false => format!("resized log {name:?} from {from} to {count}\n"),
     };
-    if is_topic && to > from {
-        text += &match &drained[..] {
-            [] => "no subscription has committed offsets, so none was checked\n".to_owned(),
-            names => format!("drained subscriptions: {}\n", names.join(", ")),
-        };
-        text += "order holds only if the producers were stopped; restart them now, so that they use the new count\n";
+    if !drained.is_empty() {
+        let names = drained.join(", ");
+        text += &format!(
+            "drained consumer groups: {names}\ntheir order holds only if the producers were stopped; restart those \
+             now, so that they use the new count\n"
+        );
     }
     out.report(&Resized { from, to, drained }, &text)
 }
@@ -99,7 +99,7 @@ async fn note_parked(args: &Args) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Adds partitions to a drained topic, and returns the names of the checked subscriptions.
+/// Adds partitions to a topic, and returns the names of the consumer groups that had to be drained.
 #[cfg(feature = "kafka")]
 async fn grow(topic: &procession::KafkaLog, args: &Args) -> Result<Vec<String>, CliError> {
     let mut names = args.subscription.clone();
@@ -113,9 +113,12 @@ async fn grow(topic: &procession::KafkaLog, args: &Args) -> Result<Vec<String>, 
             );
         }
     }
-    topic.check_drained(&names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+    let others = topic.must_drain(&names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+    if !others.is_empty() {
+        topic.check_drained(&others).await?;
+    }
     topic.add_partitions(args.partitions).await?;
-    Ok(names)
+    Ok(others.into_iter().map(str::to_owned).collect())
 }
 
 /// `partition 3`, `partitions 0, 2`

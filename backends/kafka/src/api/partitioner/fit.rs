@@ -3,9 +3,6 @@
 //! A partitioner fits if it explains nine tenths of the keys, so that a stray record from a console tool stops no
 //! service. The topic may have grown, so it may explain keys with a few earlier partition counts. Of those that fit, the
 //! one that needs the fewest counts wins, and then Java's.
-//!
-//! Under a growth barrier, the earlier counts are multiples of the original one, and needing them is no drawback.
-//! Otherwise a topic with one key could change its partitioner by chance at each growth.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -28,8 +25,6 @@ pub(super) struct Known {
 pub(super) struct Sample {
     keys: BTreeSet<Placed>,
     partitions: NonZeroU32,
-    /// The original count, if the topic has a growth barrier.
-    original: Option<u32>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -46,8 +41,8 @@ struct Fit {
 }
 
 impl Sample {
-    pub(super) const fn new(partitions: NonZeroU32, original: Option<u32>) -> Self {
-        Self { keys: BTreeSet::new(), partitions, original }
+    pub(super) const fn new(partitions: NonZeroU32) -> Self {
+        Self { keys: BTreeSet::new(), partitions }
     }
 
     pub(super) fn add(&mut self, key: &[u8], partition: Partition) {
@@ -62,12 +57,8 @@ impl Sample {
             known().filter_map(move |it| Some((self.fit(&*it.router, counts_max)?, it)))
         };
         let best = |counts_max| fits(counts_max).min_by_key(|(fit, _)| *fit);
-        let found = match self.original {
-            Some(_) => fits(EARLIER_COUNTS_MAX).next(),
-            // The search for earlier counts is slow on a wide topic.
-            None => best(0).or_else(|| best(self.plausible_counts())),
-        };
-        found.map(|(_, known)| known)
+        // The search for earlier counts is slow on a wide topic.
+        best(0).or_else(|| best(self.plausible_counts())).map(|(_, known)| known)
     }
 
     /// How many earlier counts a sample of this size may need. A key that has moved needs one for each partition.
@@ -88,8 +79,7 @@ impl Sample {
             }
             let explained =
                 |count: &NonZeroU32| rest.iter().filter(|it| it.fits(router, *count)).count();
-            let step = self.original.unwrap_or(1).max(1);
-            let counts = (step..self.partitions.get()).step_by(step as usize);
+            let counts = 1..self.partitions.get();
             let count = counts.filter_map(NonZeroU32::new).max_by_key(explained)?;
             rest.retain(|it| !it.fits(router, count));
             // One partition explains all of partition 0, whoever wrote it, so those keys are no evidence.
@@ -134,7 +124,7 @@ mod tests {
         keys: u32,
         place: impl Fn(u32, &[u8]) -> u32,
     ) -> Option<&'static str> {
-        let mut sample = Sample::new(count(partitions), None);
+        let mut sample = Sample::new(count(partitions));
         for number in 0..keys {
             let key = format!("case-{}", number * 7);
             sample.add(key.as_bytes(), Partition::new(place(number, key.as_bytes())));
@@ -190,16 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_with_one_key_may_grow_and_keeps_javas_under_a_barrier() {
+    fn a_topic_with_one_key_may_grow() {
         for key in (0..100).map(|number| format!("case-{number}")) {
-            for original in [None, Some(2)] {
-                let mut sample = Sample::new(count(16), original);
-                for before in [2, 4, 8] {
-                    let partition = Murmur2.route(key.as_bytes(), count(before));
-                    sample.add(key.as_bytes(), Partition::new(partition));
-                    let found = sample.partitioner().unwrap().name;
-                    assert!(original.is_none() || found == "Murmur2", "{key}: {found}");
-                }
+            let mut sample = Sample::new(count(16));
+            for before in [2, 4, 8] {
+                let partition = Murmur2.route(key.as_bytes(), count(before));
+                sample.add(key.as_bytes(), Partition::new(partition));
+                assert!(sample.partitioner().is_some(), "{key}");
             }
         }
     }

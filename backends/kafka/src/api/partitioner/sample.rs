@@ -44,7 +44,7 @@ pub(super) async fn read(state: &Arc<TopicState>, clients: &Arc<Clients>) -> Res
             oldest.push(Want { partition, from: start, max: AT_EACH_END });
         }
     }
-    let mut sample = Sample::new(count, state.options.growth_barrier);
+    let mut sample = Sample::new(count);
     add(&mut sample, &reader, &info, newest).await?;
     match add(&mut sample, &reader, &info, oldest).await {
         // Retention may just have deleted them, or they may be in slow tiered storage.

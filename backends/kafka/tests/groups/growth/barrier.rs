@@ -1,14 +1,18 @@
-//! The cases that a barrier which samples once, or samples the wrong offset, would miss.
+//! Keys that wait for their old partitions on a real broker. `tests/growth` has more cases, on a simulated topic.
 
+use std::future::ready;
 use std::ops::Range;
+use std::sync::Arc;
 
 use futures::executor::block_on;
-use procession_core::{Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Record, SeekTo};
+use procession_core::{
+    Budget, ConsumerBuilder, Letters, Log, Output, Policy, Record, SeekTo, Turn,
+};
 use procession_memory::MemoryStore;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
-use super::{Topic, key_in, wait, waits_at_a_barrier};
+use super::{KEYS, Topic, key_in, wait, waits_at_a_barrier};
 use crate::support::{self, Member, PATIENCE, Site};
 
 fn append(topic: &Topic, partition: u32, key: &str, number: u64) {
@@ -41,7 +45,7 @@ fn the_barrier_follows_progress_in_a_store_of_the_user() {
 }
 
 fn switch_late(configure: fn(ConsumerBuilder) -> ConsumerBuilder) {
-    let topic = Topic::new(1, true);
+    let topic = Topic::new(1);
     let member = topic.start(configure(topic.builder()));
     member.wait_for_partitions(1);
     topic.grow(2);
@@ -60,7 +64,7 @@ fn switch_late(configure: fn(ConsumerBuilder) -> ConsumerBuilder) {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn the_barrier_waits_for_an_open_transaction_and_passes_its_marker() {
-    let topic = Topic::new(1, true);
+    let topic = Topic::subscribed(1);
     topic.grow(2);
     let producer = transactional(&topic);
     begin(&producer, &topic, "0");
@@ -80,35 +84,25 @@ fn the_barrier_waits_for_an_open_transaction_and_passes_its_marker() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_new_subscription_and_a_replay_keep_order_across_repeated_growth() {
-    let (topic, key) = (Topic::new(2, true), key_in(7, 8));
-    for (number, partitions) in [(0, 2), (1, 4), (2, 8)] {
-        let log = topic.log();
-        block_on(log.resize(partitions)).unwrap();
-        let receipt = block_on(log.producer().send(Record::new(key.clone(), number.to_string())));
-        assert_eq!(receipt.unwrap().partition.get(), partitions - 1);
+    let topic = Topic::new(4);
+    for (round, partitions) in (0..).zip([4, 6, 9]) {
+        block_on(topic.log().resize(partitions)).unwrap();
+        topic.send_rounds(2 * round..2 * round + 2);
     }
-    for held in [0, 1] {
+    for _ in 0..2 {
         topic.seen().done.clear();
-        topic.seen().held = Some(held);
-        let member = topic.start(topic.builder());
-        assert_done(&topic, &key, &[0][..held as usize]);
-        assert_waits(&topic, &member, &key, &[0][..held as usize]);
-        topic.seen().held = None;
-        assert_done(&topic, &key, &[0, 1, 2]);
-        member.leave();
+        topic.finish(topic.builder());
+        topic.assert_in_order(6);
         let offsets = topic.log().offsets(&*topic.site.subscription);
         block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap();
     }
-    topic.seen().done.clear();
-    topic.finish(topic.builder());
-    assert_eq!(topic.done(&key), [0, 1, 2]);
     assert_eq!(topic.changes(), []);
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_parked_key_waits_in_its_new_partition_until_it_is_redriven() {
-    let (topic, parked) = (Topic::new(1, true), Site::new(&support::broker(), "parked", 1).log());
+    let (topic, parked) = (Topic::new(1), Site::new(&support::broker(), "parked", 1).log());
     let builder = || topic.builder().on_exhausted(Policy::park(parked.clone()));
     topic.seen().failing = Some(0);
     append(&topic, 0, "bad", 0);
@@ -127,25 +121,24 @@ fn a_parked_key_waits_in_its_new_partition_until_it_is_redriven() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn growth_that_is_no_multiple_stops_a_member_with_the_barrier() {
-    let topic = Topic::new(2, true);
-    let member = topic.start(topic.builder());
-    member.wait_for_partitions(2);
-    topic.grow(3);
-    append(&topic, 2, "k", 0);
-    let connect = |original| topic.site.options().growth_barrier(original).connect_blocking();
-    for error in [member.end().unwrap_err(), connect(2).unwrap_err(), connect(6).unwrap_err()] {
-        assert_eq!(error.kind(), ErrorKind::Config);
-        assert!(error.to_string().contains("and 3 is not"), "{error}");
-    }
-    assert_eq!((topic.done("k"), topic.changes()), (vec![], vec![(2, 3, false)]));
-    assert!(connect(0).unwrap_err().to_string().contains("`growth_barrier` is 0"));
+fn exactly_once_keeps_the_order_of_keys_that_move_between_old_partitions() {
+    let (topic, target) = (Topic::subscribed(4), Site::new(&support::broker(), "copies", 1));
+    topic.send_rounds(0..5);
+    topic.grow(6);
+    topic.send_rounds(5..10);
+    let output = Output::new(target.log());
+    let builder = topic.builder().output(&output).exactly_once().until_end();
+    let copy = move |turn: Turn| ready(turn.emit(&output, turn.record().original()));
+    assert_eq!(block_on(builder.run(copy)).unwrap().outputs_sent, 10 * KEYS);
+    let copies = Topic { site: target, seen: Arc::default() };
+    copies.finish(copies.builder());
+    copies.assert_in_order(10);
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_waiting_backlog_that_exceeds_the_budget_does_not_starve_its_parent() {
-    let topic = Topic::new(1, true);
+    let topic = Topic::subscribed(1);
     topic.grow(2);
     let records =
         |numbers: Range<u64>| numbers.map(|n| Record::new(format!("k{}", n % 10), n.to_string()));
@@ -177,7 +170,7 @@ pub(crate) fn begin(producer: &BaseProducer, topic: &Topic, payload: &str) {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_hot_key_in_the_parent_holds_no_other_key_at_the_barrier() {
-    let (topic, hot) = (Topic::new(1, true), key_in(1, 2));
+    let (topic, hot) = (Topic::new(1), key_in(1, 2));
     topic.site.append(0, (0..3_000).map(|number| Record::new(hot.clone(), number.to_string())));
     topic.seen().slow = Some(hot.clone());
     let member = topic.start(topic.builder());

@@ -1,4 +1,4 @@
-//! A topic that the Java producer feeds grows from 4 to 8 partitions, under backlog and with two members.
+//! A topic that the Java producer feeds grows from 4 to 6 partitions, under backlog and with two members.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,21 +10,10 @@ const KEYS: usize = 100;
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn with_the_barrier_no_key_of_the_java_producer_is_reordered() {
-    let topic = Topic::new(4, true);
+fn no_key_of_the_java_producer_is_reordered() {
+    let topic = Topic::new(4);
     assert_eq!(grow_under_backlog(&topic), 0);
-    assert_eq!(topic.changes(), [(4, 8, true); 2]);
-}
-
-#[test]
-#[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn without_the_barrier_keys_of_the_java_producer_are_reordered_with_a_warning() {
-    let topic = Topic::new(4, false);
-    let reordered = grow_under_backlog(&topic);
-    println!("{reordered} of {KEYS} keys were reordered");
-    assert!(reordered > 0);
-    assert_eq!(topic.changes(), [(4, 8, false); 2]);
-    assert!(topic.seen().changes[0].1.contains("can overtake"));
+    assert_eq!(topic.changes(), [(4, 6, true); 2]);
 }
 
 /// Returns the number of keys that were reordered. Every record must be handled once.
@@ -36,11 +25,11 @@ fn grow_under_backlog(topic: &Topic) -> usize {
     let all_own = |count| members.iter().all(|member| member.handle.partitions().len() == count);
     wait("two partitions each", || all_own(2));
     java.send_rounds(20);
-    topic.grow(8);
+    topic.grow(6);
     // The producer writes to the old partitions until it refreshes its metadata.
     wait("the producer to switch", || java.send_round() >= 4);
     java.send_rounds(10);
-    wait("four partitions each", || all_own(4));
+    wait("three partitions each", || all_own(3));
     wait("records of the new partitions to wait or to run", || {
         members.iter().all(|member| waits_at_a_barrier(&member.handle))
             || topic.seen().done.values().any(|numbers| numbers.len() > 5)
@@ -52,7 +41,7 @@ fn grow_under_backlog(topic: &Topic) -> usize {
     let [first, second] = members;
     first.leave();
     // Leaving during a rebalance can time out.
-    wait("the handoff", || second.handle.partitions().len() == 8);
+    wait("the handoff", || second.handle.partitions().len() == 6);
     second.leave();
     let mut done = std::mem::take(&mut topic.seen().done);
     let reordered = done.values().filter(|numbers| !numbers.is_sorted()).count();

@@ -1,4 +1,4 @@
-//! The order of keys when a topic gains partitions: the warning, the barrier, the producer and `resize`.
+//! The order of keys when a topic gains partitions: the warning, barriers, the producer and `resize`.
 
 mod barrier;
 mod java;
@@ -10,20 +10,22 @@ mod warning;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use procession_core::{ConsumerBuilder, Failure, Handle, Router, Turn, Warning};
+use procession_core::{ConsumerBuilder, Failure, Handle, Record, Router, Turn, Warning};
 use procession_kafka::{KafkaLog, Murmur2};
 
 use crate::support::{Admin, Member, PATIENCE, Site, sleep};
+
+const KEYS: u64 = 200;
 
 /// A topic whose payloads number the records of each key, and what its members have done.
 #[derive(Clone)]
 struct Topic {
     site: Site,
-    original: Option<u32>,
     seen: Arc<Mutex<Seen>>,
 }
 
@@ -41,18 +43,44 @@ struct Seen {
 }
 
 impl Topic {
-    fn new(partitions: u32, barrier: bool) -> Self {
+    fn new(partitions: u32) -> Self {
         let site = Site::new(&crate::support::broker(), "growth", partitions.cast_signed());
         let site = site.set("topic.metadata.refresh.interval.ms", 200);
-        Self { site, original: barrier.then_some(partitions), seen: Arc::default() }
+        Self { site, seen: Arc::default() }
+    }
+
+    /// A topic whose subscription has run.
+    fn subscribed(partitions: u32) -> Self {
+        let topic = Self::new(partitions);
+        let member = topic.start(topic.builder());
+        member.wait_for_partitions(partitions as usize);
+        member.leave();
+        topic
+    }
+
+    /// Sends these numbers for each of [`KEYS`] keys, at the present partition count.
+    fn send_rounds(&self, numbers: Range<u64>) {
+        let round = |number: u64| {
+            (0..KEYS).map(move |key| Record::new(format!("k{key}"), number.to_string()))
+        };
+        assert!(
+            self.log()
+                .producer()
+                .send_many_blocking(numbers.flat_map(round))
+                .iter()
+                .all(Result::is_ok)
+        );
+    }
+
+    #[track_caller]
+    fn assert_in_order(&self, rounds: u64) {
+        for key in 0..KEYS {
+            assert_eq!(self.done(&format!("k{key}")), Vec::from_iter(0..rounds), "k{key}");
+        }
     }
 
     fn log(&self) -> KafkaLog {
-        let options = self.site.options();
-        match self.original {
-            Some(original) => options.growth_barrier(original).connect_blocking().unwrap(),
-            None => options.connect_blocking().unwrap(),
-        }
+        self.site.log()
     }
 
     /// Adds partitions from outside, as Kafka's tools do.

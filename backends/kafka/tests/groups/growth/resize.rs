@@ -11,20 +11,17 @@ use crate::support::{broker, proxy};
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn resize_grows_a_topic_and_refuses_what_kafka_or_the_barrier_cannot_do() {
-    let topic = Topic::new(2, true);
+fn resize_grows_a_topic_and_refuses_what_kafka_cannot_do() {
+    let topic = Topic::new(2);
     let (log, stale) = (topic.log(), topic.log());
     for log in [&log, &stale] {
         block_on(log.resize(4)).unwrap();
         assert_eq!(log.info().partitions.get(), 4);
     }
     let plain = topic.site.log();
-    for (log, partitions, why) in [
-        (&log, 0, "cannot remove"),
-        (&log, 2, "cannot remove"),
-        (&log, 6, "multiple of 4"),
-        (&plain, u32::MAX, "range"),
-    ] {
+    for (log, partitions, why) in
+        [(&log, 0, "cannot remove"), (&log, 2, "cannot remove"), (&plain, u32::MAX, "range")]
+    {
         let error = block_on(log.resize(partitions)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains(why), "{error}");
@@ -36,7 +33,7 @@ fn resize_grows_a_topic_and_refuses_what_kafka_or_the_barrier_cannot_do() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_producer_completes_its_sends_in_flight_before_it_changes_routes() {
-    let site = Topic::new(1, false).site.set("linger.ms", 3_000).set("batch.num.messages", 2);
+    let site = Topic::new(1).site.set("linger.ms", 3_000).set("batch.num.messages", 2);
     let (log, key) = (site.log(), key_in(3, 4));
     let producer = log.producer();
     let send = || producer.send(Record::new(key.clone(), ""));
@@ -57,7 +54,7 @@ fn a_producer_completes_its_sends_in_flight_before_it_changes_routes() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn the_list_of_subscriptions_is_complete_only_with_the_permission_to_describe_the_cluster() {
-    let topic = Topic::new(1, false);
+    let topic = Topic::new(1);
     assert!(block_on(topic.log().store().lists_all()));
     let brokers = proxy(&broker(), |request, response| {
         if request.is(Api::Metadata) && request.version() == 10 {

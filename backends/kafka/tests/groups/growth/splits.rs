@@ -19,7 +19,7 @@ fn by_account(topic: &Topic) -> ConsumerBuilder {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn no_account_is_reordered_on_a_topic_whose_keys_are_event_ids() {
-    let topic = Topic::new(4, false);
+    let topic = Topic::new(4);
     let events = (0..1000).map(|id| event(format!("event-{id}"), id % 100, id / 100));
     assert!(topic.log().producer().send_many_blocking(events).iter().all(Result::is_ok));
     let result = topic.start(by_account(&topic).until_end()).end();
@@ -32,7 +32,7 @@ fn no_account_is_reordered_on_a_topic_whose_keys_are_event_ids() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_key_that_a_growth_has_moved_does_not_stop_the_consumer() {
-    let topic = Topic::new(2, false);
+    let topic = Topic::new(2);
     topic.seen().held = Some(1);
     // Account 0 has one record key. Account 1 has several, and a partitioner that keeps them together.
     let events =
@@ -45,13 +45,14 @@ fn a_key_that_a_growth_has_moved_does_not_stop_the_consumer() {
     wait("the new partition", || topic.done("2") == [0]);
     topic.seen().held = None;
     wait("all records", || topic.done("0").len() == 3 && topic.done("1").len() == 3);
+    assert_eq!([topic.done("0"), topic.done("1")], [[0, 1, 2]; 2]);
     member.leave();
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_split_key_does_not_pass_its_record_that_was_parked_before_many_others() {
-    let topic = Topic::new(2, false);
+    let topic = Topic::new(2);
     let ran = RefCell::new(Vec::new());
     let run = || {
         block_on(by_account(&topic).until_end().run_local(async |turn: Turn| {

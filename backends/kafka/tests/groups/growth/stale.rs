@@ -13,7 +13,7 @@ use crate::support::{Admin, Site, broker};
 fn outputs_do_not_return_to_their_old_partition_after_a_handoff() {
     for exactly_once in [false, true] {
         let (source, key) = (Site::new(&broker(), "stage", 1), key_in(3, 4));
-        let mut target = Topic::new(2, true);
+        let mut target = Topic::new(2);
         target.site = target.site.set("topic.metadata.refresh.interval.ms", 300_000);
         let stale = target.site.log();
         target.grow(4);
@@ -35,7 +35,7 @@ fn outputs_do_not_return_to_their_old_partition_after_a_handoff() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_and_an_operator_find_parked_keys_in_added_partitions() {
-    let (topic, parked) = (Topic::new(4, false), Site::new(&broker(), "parked", 1));
+    let (topic, parked) = (Topic::new(4), Site::new(&broker(), "parked", 1));
     let [member, operator] = [parked.log(), parked.log()];
     block_on(Admin::new(&broker()).widen(&parked.topic, 4));
     topic.seen().failing = Some(0);
@@ -64,7 +64,7 @@ fn a_producer_with_default_settings_finds_added_partitions_within_seconds() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_that_gets_no_added_partition_learns_the_count() {
-    let topic = Topic::new(1, true);
+    let topic = Topic::new(1);
     let logs = [topic.log(), topic.log()];
     let members = logs.each_ref().map(|log| topic.start(log.subscribe(&*topic.site.subscription)));
     let listed = || block_on(logs[0].members(&topic.site.subscription)).unwrap_or_default();

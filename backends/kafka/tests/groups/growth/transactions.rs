@@ -10,7 +10,7 @@ use crate::support::PATIENCE;
 
 /// A drained subscription, then an open transaction at offset 0 and three records of the key `late`.
 fn behind_a_transaction() -> (Topic, BaseProducer) {
-    let topic = Topic::new(1, false);
+    let topic = Topic::new(1);
     block_on(topic.log().offsets(&*topic.site.subscription).seek(SeekTo::Earliest).execute())
         .unwrap();
     let producer = transactional(&topic);
@@ -44,7 +44,12 @@ fn resize_refuses_an_open_transaction_and_unfinished_records() {
     producer.commit_transaction(PATIENCE).unwrap();
     super::wait("the end of the transaction", || !refusal().contains("open transaction"));
     assert!(refusal().contains("has a lag of 5 in partition 0"));
+    topic.finish(topic.builder().allow_split_groups());
+    topic.site.append(0, [Record::new("late", "4")]);
+    assert!(refusal().contains("has a lag of 1 in partition 0"));
+    // From now on, the subscription keeps the order itself.
     topic.finish(topic.builder());
+    topic.site.append(0, [Record::new("late", "5")]);
     block_on(log.resize(2)).unwrap();
 }
 

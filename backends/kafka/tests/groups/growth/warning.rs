@@ -19,7 +19,7 @@ fn growth_is_reported_with_progress_in_a_store_of_the_user() {
 }
 
 fn grow_between_runs(configure: impl Fn(ConsumerBuilder) -> ConsumerBuilder) {
-    let topic = Topic::new(1, false);
+    let topic = Topic::new(1);
     let run = |partitions| {
         let member = topic.start(configure(topic.builder()));
         member.wait_for_partitions(partitions);
@@ -29,14 +29,14 @@ fn grow_between_runs(configure: impl Fn(ConsumerBuilder) -> ConsumerBuilder) {
     topic.grow(4);
     assert_eq!(run(4), []);
     topic.grow(6);
-    assert_eq!(run(6), [(4, 6, false)]);
-    assert_eq!(run(6), [(4, 6, false)]);
+    assert_eq!(run(6), [(4, 6, true)]);
+    assert_eq!(run(6), [(4, 6, true)]);
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn each_growth_is_reported_with_whether_the_barrier_covers_it() {
-    let topic = Topic::new(2, true);
+fn each_growth_is_reported() {
+    let topic = Topic::new(2);
     let member = topic.start(topic.builder());
     member.wait_for_partitions(2);
     for partitions in [4, 6] {
@@ -44,5 +44,5 @@ fn each_growth_is_reported_with_whether_the_barrier_covers_it() {
         member.wait_for_partitions(partitions);
     }
     member.leave();
-    assert_eq!(topic.changes(), [(2, 4, true), (4, 6, false)]);
+    assert_eq!(topic.changes(), [(2, 4, true), (4, 6, true)]);
 }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use crate::consumer::driver::wait::{sleep, until};
 use crate::consumer::engine::Engine;
 use crate::log::Log;
-use crate::resize::{Growth, Resize};
-use crate::types::{LogId, Offset, Partition, RoutingEpoch};
+use crate::resize::Resize;
+use crate::sync::lock;
+use crate::types::{LogId, Offset, PartitionId, RoutingEpoch};
 
 /// A group lags if one of its records is unfinished this long after it was read.
 const LAG: Duration = Duration::from_secs(1);
@@ -27,15 +28,19 @@ pub(super) async fn run(engine: &Engine, id: LogId, log: &dyn Log) {
             last = log.resizes().await.ok().and_then(|mut all| all.pop()).or(last);
         }
         // The offset below which barriers may wait for a partition.
-        let awaited = |partition: Partition| match log.growth() {
-            Growth::Multiples { original } => {
-                let count = info.partitions.get();
-                (original < count && partition.get() < count / 2).then_some(Offset::new(u64::MAX))
-            }
-            _ => last.as_ref()?.ends.get(partition.get() as usize).copied(),
-        };
+        let awaited =
+            |partition: PartitionId| match engine.locked(|state| state.growths().mark(partition)) {
+                Some(mark) if mark.is_changing() => {
+                    let surveys = lock(&engine.surveys);
+                    let survey = surveys.get(&id);
+                    let is_any = survey
+                        .is_some_and(|(_, survey)| survey.has_transactions(partition.partition));
+                    Some(if is_any { Offset::new(u64::MAX) } else { mark.cut })
+                }
+                _ => last.as_ref()?.ends.get(partition.number() as usize).copied(),
+            };
         for (claim, unfinished) in read {
-            let end = awaited(claim.partition.partition).filter(|end| unfinished.start < *end);
+            let end = awaited(claim.partition).filter(|end| unfinished.start < *end);
             if let Some(end) = end {
                 let (end, now) = (end.min(unfinished.end), engine.runtime.now());
                 engine.update(|state, _| state.isolate_below(claim, end, now));

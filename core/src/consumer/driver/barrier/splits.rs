@@ -11,16 +11,18 @@ use futures::lock::Mutex;
 
 use crate::consumer::config::Start;
 use crate::consumer::driver::dead_letter::read_view;
+use crate::consumer::driver::growth::note_count;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{Parked, Sighting, Splits, View};
 use crate::dead_letter::{Spans, read_next, read_offsets};
 use crate::log::{Chunk, Log, Position};
-use crate::resize::Resize;
+use crate::resize::{Growth, Resize};
 use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::types::{
-    Budget, Claim, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp,
+    Budget, Claim, GroupKey, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored,
+    Timestamp,
 };
 use crate::{Error, ErrorKind, wording};
 
@@ -62,7 +64,9 @@ impl SplitCheck {
         chunk: &Chunk,
     ) -> Result<(), Error> {
         let log = engine.log(claim.partition);
-        if chunk.records.is_empty() || log.readable_partitions().get() == 1 {
+        // The survey of a growing log orders a group across all partitions.
+        let is_changing = || engine.locked(|state| state.growths().is_changing(claim.partition));
+        if chunk.records.is_empty() || log.readable_partitions().get() == 1 || is_changing() {
             return Ok(());
         }
         // A predecessor may wait behind an open transaction.
@@ -72,8 +76,11 @@ impl SplitCheck {
         if let Some(failure) = &survey.failure {
             return Err(failure.clone());
         }
-        if survey.claims.insert(chunk.partition, claim).is_some_and(|last| last != claim) {
-            // A seek may have made finished records unfinished.
+        let generation = engine.locked(|state| state.growths().generation(claim.partition.log));
+        if survey.claims.insert(chunk.partition, claim).is_some_and(|last| last != claim)
+            || survey.generation != generation
+        {
+            // A seek may have made finished records unfinished, and a growth has moved groups.
             *survey = Survey::new(engine, claim.partition);
             survey.claims.insert(chunk.partition, claim);
         }
@@ -81,11 +88,16 @@ impl SplitCheck {
             let requested = self.requested.load(Ordering::SeqCst);
             // This also asks for the partition count, which a member may not know: growth moves keys too.
             let ends = source.ends(Position::End).await?;
-            // After the ends, so that it has every epoch that begins below them.
-            survey.resizes = log.resizes().await?;
-            survey.splits.set_ends(&ends);
+            if log.growth() == Growth::Coordinated {
+                // After the ends, so that it has every epoch that begins below them.
+                survey.resizes = log.resizes().await?;
+            }
             survey.ends = ends;
             survey.answered = requested;
+        }
+        note_count(engine, claim.partition.log, &*log);
+        if is_changing() {
+            return Ok(());
         }
         let pass = Pass { engine, source: &*source, survey: &mut survey, views: SortedMap::new() };
         match pass.check(chunk).await {
@@ -101,6 +113,8 @@ impl SplitCheck {
 /// What a member has read of one log.
 struct Survey {
     log: LogId,
+    /// The generation of the log's growth at which it began.
+    generation: u64,
     splits: Splits,
     /// The claim under which each partition was last checked.
     claims: SortedMap<Partition, Claim>,
@@ -117,10 +131,10 @@ struct Survey {
 
 impl Survey {
     fn new(engine: &Engine, partition: PartitionId) -> Self {
-        let original = engine.original_partitions(partition.log);
         Self {
             log: partition.log,
-            splits: Splits::new(engine.log(partition).growth(), original),
+            generation: engine.locked(|state| state.growths().generation(partition.log)),
+            splits: Splits::default(),
             claims: SortedMap::new(),
             answered: 0,
             ends: Vec::new(),
@@ -284,22 +298,31 @@ impl Pass<'_> {
             }
             if is_split {
                 let [one, other] = places;
-                let hint = format!(
-                    "the ordering key \"{}\" has unfinished records in partitions {} and {}, which have no order; make \
-                     the producers use one record key for each ordering key, and set `allow_split_groups` to run the \
-                     records that are already split",
-                    wording::key(&sighting.group),
-                    one.partition,
-                    other.partition,
-                );
-                let error = self.engine.config.error(ErrorKind::Config).with_hint(hint);
+                let partition = PartitionId::new(self.survey.log, other.partition);
+                let error = split_error(self.engine, &sighting.group, one.partition, partition);
                 let error = error.at_offset(other.last_offset);
-                let error = error.in_partition(PartitionId::new(self.survey.log, other.partition));
                 return Err(self.survey.failure.insert(error).clone());
             }
         }
         Ok(())
     }
+}
+
+/// The error for a group that has records in partition `one` and in `other`.
+pub(in crate::consumer::driver) fn split_error(
+    engine: &Engine,
+    group: &GroupKey,
+    one: Partition,
+    other: PartitionId,
+) -> Error {
+    let hint = format!(
+        "the ordering key \"{}\" has unfinished records in partitions {one} and {}, which have no order; make the \
+         producers use one record key for each ordering key, and set `allow_split_groups` to run the records that are \
+         already split",
+        wording::key(group),
+        other.partition,
+    );
+    engine.config.error(ErrorKind::Config).with_hint(hint).in_partition(other)
 }
 
 /// The first parked record of the group of `successor`. Its record key tells a move from a split.

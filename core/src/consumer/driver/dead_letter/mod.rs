@@ -13,7 +13,7 @@ mod views;
 
 pub(super) use claim::{Indexes, check_cleanup, check_held_logs, load_indexes};
 pub(super) use redrive::flush_control_records;
-pub(super) use views::{read_earlier, read_view};
+pub(super) use views::{read_earlier, read_view, view_of};
 
 use std::pin::pin;
 use std::sync::Arc;

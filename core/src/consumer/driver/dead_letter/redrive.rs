@@ -1,7 +1,6 @@
 //! Reads the dead letters of redriven groups, and stores their results as control records.
 
 use std::collections::{BTreeSet, HashMap};
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -113,18 +112,13 @@ async fn look_up_resizes(
     letters: &[(Offset, Letter)],
 ) -> Result<(), Error> {
     let (source, own) = (engine.log(job.claim.partition), job.claim.partition.partition);
-    let (resizes, info) = (source.resizes().await?, source.info());
-    // Such a log lists no resizes. Each count that it has had divides the present one, and keys only move up.
-    let multiples: Vec<_> = match source.growth() {
-        Growth::Multiples { original } => (original..=info.partitions.get())
-            .step_by(original.max(1) as usize)
-            .filter_map(NonZeroU32::new)
-            .filter(|count| info.partitions.get() % *count == 0)
-            .collect(),
-        _ => Vec::new(),
+    let resizes = match source.growth() {
+        Growth::Coordinated => source.resizes().await?,
+        Growth::Unordered => Vec::new(),
     };
+    let info = source.info();
     job.moved.clear();
-    for (at, letter) in letters.iter().filter(|_| !resizes.is_empty() || multiples.len() > 1) {
+    for (at, letter) in letters.iter().filter(|_| !resizes.is_empty()) {
         let record = letter.original();
         if record.key().is_none() && engine.options().absent_key == AbsentKey::Spread {
             continue;
@@ -133,7 +127,6 @@ async fn look_up_resizes(
         let route = |count| Partition::new(info.router.route(key, count));
         let later = resizes.iter().filter(|it| it.routing > letter.stored.routing);
         let moved = later.map(|it| route(it.to)).filter(|it| *it != own);
-        let moved = moved.chain(multiples.iter().copied().map(route).filter(|it| *it > own));
         let moved: BTreeSet<_> = moved.collect();
         if !moved.is_empty() {
             job.moved.insert(*at, moved.into_iter().collect());

@@ -9,7 +9,7 @@ use crate::consumer::engine::Engine;
 use crate::consumer::state::{EarlierLetters, View};
 use crate::dead_letter::HeldGroups;
 use crate::store::Key;
-use crate::types::{LogId, Offset, Partition, PartitionId};
+use crate::types::{LogId, Offset, Partition, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
 /// Reads the held groups of the partitions that had records before the log's last resize, `except` one.
@@ -42,7 +42,7 @@ pub(crate) async fn read_view(
     source: PartitionId,
     cache: &mut HashMap<usize, HeldGroups>,
 ) -> Result<View, Error> {
-    let (config, options) = (&engine.config, engine.options());
+    let config = &engine.config;
     let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
     let key = Arc::new(Key { subscription, log, partition: source.partition });
     let progress = overflow::read(engine, &key).await.map_err(|error| match error.kind() {
@@ -54,15 +54,26 @@ pub(crate) async fn read_view(
     })?;
     // The owner of a partition without progress is about to claim it.
     let Some(progress) = progress else { return Ok(View::default()) };
-    check_held_logs(config, &progress)?;
+    view_of(engine, &key, &progress, cache).await
+}
+
+/// Like [`read_view`], for progress that was just read.
+pub(crate) async fn view_of(
+    engine: &Engine,
+    key: &Arc<Key>,
+    progress: &Progress,
+    cache: &mut HashMap<usize, HeldGroups>,
+) -> Result<View, Error> {
+    let options = engine.options();
+    check_held_logs(&engine.config, progress)?;
     let mut held = Vec::new();
     // After the progress, so that every parked record that it covers is found.
     for (number, loader) in engine.loaders.iter().enumerate() {
-        let groups = loader.held_groups(&key, &progress, cache.remove(&number)).await?;
+        let groups = loader.held_groups(key, progress, cache.remove(&number)).await?;
         held.push(groups.as_ref().map(|it| Arc::clone(&it.groups)).unwrap_or_default());
         cache.extend(groups.map(|it| (number, it)));
     }
     let isolated =
         progress.isolated_under(options.tenant.as_ref()).filter(|it| options.can_use(it));
-    Ok(View::new(&progress, isolated, held))
+    Ok(View::new(progress, isolated, held))
 }

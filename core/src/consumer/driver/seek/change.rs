@@ -106,8 +106,13 @@ async fn plan_replay(
 /// How long a drained partition waits for the others. Those of a resized log must move together.
 pub(super) async fn batch_within(engine: &Engine, targets: &[Target], usual: Duration) -> Duration {
     let log = engine.log(targets[0].id);
-    let is_resized = matches!(log.growth(), Growth::Multiples { .. })
-        || !log.resizes().await.is_ok_and(|resizes| resizes.is_empty());
+    let is_resized = match log.growth() {
+        Growth::Coordinated => !log.resizes().await.is_ok_and(|resizes| resizes.is_empty()),
+        Growth::Unordered => engine.locked(|state| {
+            let mut marks = state.growths().marks(targets[0].id.log);
+            marks.any(|(_, mark)| mark.is_changing() || mark.settled.is_some())
+        }),
+    };
     if is_resized { Duration::MAX } else { usual }
 }
 

@@ -43,7 +43,7 @@ pub struct Status {
     /// The latest failure while the [circuit breaker](crate::CircuitBreaker) is open. It may be truncated.
     pub circuit_error: Option<String>,
     /// What holds back the consumer and up to ten tenants, and why: a service that is degraded or down, a lowered
-    /// concurrency, a requested wait, or hung turns. The wording is not stable.
+    /// concurrency, a requested wait, hung turns, or added partitions. The wording is not stable.
     pub slowdowns: Vec<String>,
     /// The counters since the start.
     pub counters: Summary,
@@ -181,6 +181,8 @@ pub struct PartitionStatus {
     pub isolated: usize,
     /// Its groups that wait [at a barrier](GroupCondition::AtBarrier).
     pub at_barrier: usize,
+    /// Whether its Kafka topic has gained partitions, and keys may still have unfinished records in several.
+    pub growing: bool,
     /// Its dead letters and parked records that have not been redriven or discarded.
     pub dead_letters: u64,
     /// How much of the park log's time limit its oldest parked record has used, from 0 to 100. `None` without such a

@@ -6,11 +6,13 @@
 //! ```
 
 mod earlier;
+mod moved;
 mod splits;
 mod table;
 mod view;
 
 pub(crate) use earlier::EarlierLetters;
+pub(crate) use moved::Moved;
 pub(crate) use splits::{Parked, Sighting, Splits};
 pub(crate) use table::{Applies, Wait};
 pub(crate) use view::{Obstacle, View};
@@ -25,7 +27,9 @@ use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::runtime::later;
 use crate::sorted_map::SortedMap;
-use crate::types::{Claim, LetterKind, LogId, Offset, Partition, PartitionId, RoutingEpoch};
+use crate::types::{
+    Claim, GroupKey, LetterKind, LogId, Offset, Partition, PartitionId, RoutingEpoch,
+};
 
 /// A wait of this length is reported, and again each time it has doubled.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(30);
@@ -83,6 +87,8 @@ struct Source {
     /// Since when groups have waited without any change of the view.
     unchanged_since: Option<Instant>,
     is_stalled: bool,
+    /// Waits were dropped, so the next view counts as a change.
+    is_outdated: bool,
     report_at: Option<Instant>,
 }
 
@@ -144,6 +150,31 @@ impl Barriers {
             }
             let source = self.sources.get(&id);
             claimed.table.add(barrier, applies, source.map_or(&self.unknown, |it| &it.view));
+        }
+    }
+
+    pub(super) fn add_moved(&mut self, claim: Claim, waits: &[(GroupKey, Moved)]) {
+        let claimed = self.claims.get_or_insert_with(claim.partition, || Claimed::new(claim));
+        for (group, moved) in waits {
+            let source = sibling(claim.partition, moved.partition);
+            claimed.table.moved.add(group, *moved, view_of(&self.sources, &self.unknown, source));
+        }
+    }
+
+    /// Whether any group of the log has a [doubtful](Moved::is_doubtful) wait.
+    pub(super) fn has_doubts(&self, log: LogId) -> bool {
+        self.claims.iter().filter(|(id, _)| id.log == log).any(|(_, claimed)| {
+            claimed.waiting.keys().any(|group| claimed.table.moved.is_doubtful(group))
+        })
+    }
+
+    /// The groups continue when the partitions that they wait for are next read.
+    pub(super) fn drop_doubtful(&mut self, partition: PartitionId) {
+        let Some(claimed) = self.claims.get_mut(&partition) else { return };
+        claimed.table.moved.drop_doubtful();
+        let sources: BTreeSet<_> = claimed.waiting.values().map(|it| it.wait.partition).collect();
+        for source in sources {
+            self.sources.get_or_insert_default(sibling(partition, source)).is_outdated = true;
         }
     }
 
@@ -223,7 +254,7 @@ impl Barriers {
     ) -> Option<Vec<(Scope, Offset)>> {
         let source = self.sources.get_mut(&id).filter(|_| generation >= self.valid_from)?;
         source.generation = Some(generation);
-        if source.view == view {
+        if !std::mem::take(&mut source.is_outdated) && source.view == view {
             source.is_stalled = later(*source.unchanged_since.get_or_insert(now), LONG_WAIT) <= now;
             return None;
         }

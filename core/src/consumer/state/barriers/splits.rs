@@ -6,9 +6,8 @@
 
 use std::collections::HashMap;
 
-use crate::resize::Growth;
 use crate::sorted_map::SortedMap;
-use crate::types::{GroupCursor, GroupKey, Offset, Partition, RoutingEpoch, Stored, Timestamp};
+use crate::types::{GroupCursor, GroupKey, Offset, Partition, RoutingEpoch, Stored};
 
 /// At least this many recent groups of a log are remembered, and about twice as many at most.
 const GROUPS_KEPT: usize = 1 << 15;
@@ -19,12 +18,8 @@ const GROUPS_KEPT_MIN: usize = 1 << 10;
 type Groups = HashMap<(u64, RoutingEpoch), Vec<Place>>;
 
 /// Where the groups of one log were seen. Records may be shown in any order, and repeatedly.
+#[derive(Default)]
 pub(crate) struct Splits {
-    growth: Growth,
-    /// The highest partition count so far.
-    partitions: usize,
-    /// The end of each partition when that count was first seen. Empty if the log has not grown.
-    ends_at_growth: Vec<Offset>,
     recent: Groups,
     older: Groups,
     /// Sorted. These groups are remembered however old their records are.
@@ -51,34 +46,12 @@ pub(crate) struct Parked {
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) partition: Partition,
-    first_offset: Offset,
     pub(crate) last_offset: Offset,
-    first_time: Timestamp,
-    last_time: Timestamp,
     /// The hash of their record key, if they all have the same.
     record_key: Option<u64>,
 }
 
 impl Splits {
-    pub(crate) fn new(growth: Growth, partitions: u32) -> Self {
-        Self {
-            growth,
-            partitions: partitions as usize,
-            ends_at_growth: Vec::new(),
-            recent: Groups::new(),
-            older: Groups::new(),
-            parked: SortedMap::new(),
-        }
-    }
-
-    /// Takes the present partition count from the ends of the partitions.
-    pub(crate) fn set_ends(&mut self, ends: &[Offset]) {
-        if ends.len() > self.partitions {
-            self.partitions = ends.len();
-            self.ends_at_growth = ends.to_vec();
-        }
-    }
-
     /// Forgets the oldest groups if the table is full. Those may have been parked meanwhile, so the parked groups must
     /// then be set again.
     pub(crate) fn make_room(&mut self, logs: usize) {
@@ -131,7 +104,7 @@ impl Splits {
         let places = self.recent.get(&sighting.id())?;
         places.iter().enumerate().find_map(|(index, one)| {
             let is_split =
-                |other: &&Place| !self.has_moved(one, other) && !self.has_moved(other, one);
+                |other: &&Place| one.record_key.is_none() || one.record_key != other.record_key;
             Some([*one, *places[index + 1..].iter().find(is_split)?])
         })
     }
@@ -142,53 +115,20 @@ impl Splits {
             places.retain(|place| place.partition != partition);
         }
     }
-
-    /// Whether growth can have moved the whole group.
-    fn has_moved(&self, from: &Place, to: &Place) -> bool {
-        if from.record_key.is_some() && from.record_key == to.record_key {
-            return true;
-        }
-        let (old, new) = (from.partition.get(), to.partition.get());
-        from.last_time < to.first_time
-            && match self.growth {
-                // Each growth starts a routing epoch.
-                Growth::Coordinated => false,
-                Growth::Unordered => self
-                    .ends_at_growth
-                    .get(old as usize)
-                    .is_some_and(|end| from.first_offset < *end),
-                Growth::Multiples { original } => (original..=new)
-                    .step_by(original.max(1) as usize)
-                    .any(|count| new.checked_rem(count) == Some(old)),
-            }
-    }
 }
 
 impl Sighting {
     /// `stored` must have its own key.
     pub(crate) fn new(partition: Partition, stored: &Stored, group: GroupKey) -> Self {
-        let place = Place {
-            partition,
-            first_offset: stored.offset,
-            last_offset: stored.offset,
-            first_time: stored.log_time,
-            last_time: stored.log_time,
-            record_key: stored.key().map(hash),
-        };
+        let place =
+            Place { partition, last_offset: stored.offset, record_key: stored.key().map(hash) };
         Self { group, routing: stored.routing, place }
     }
 
     /// Stands for a parked record of this group that its source log no longer has.
     pub(crate) fn of_deleted(&self, parked: Parked) -> Self {
-        let long_ago = Timestamp::from_millis(i64::MIN);
-        let place = Place {
-            partition: parked.partition,
-            first_offset: parked.offset,
-            last_offset: parked.offset,
-            first_time: long_ago,
-            last_time: long_ago,
-            record_key: None,
-        };
+        let place =
+            Place { partition: parked.partition, last_offset: parked.offset, record_key: None };
         Self { group: self.group.clone(), routing: self.routing, place }
     }
 
@@ -205,10 +145,7 @@ impl Parked {
 
 impl Place {
     fn extend(&mut self, other: &Self) {
-        self.first_offset = self.first_offset.min(other.first_offset);
         self.last_offset = self.last_offset.max(other.last_offset);
-        self.first_time = self.first_time.min(other.first_time);
-        self.last_time = self.last_time.max(other.last_time);
         self.record_key.take_if(|key| other.record_key != Some(*key));
     }
 }

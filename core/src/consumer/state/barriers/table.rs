@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::moved::MovedGroups;
 use super::view::{Obstacle, View};
 use crate::dead_letter::Group;
 use crate::resize::{Barrier, Predecessor};
@@ -42,6 +43,7 @@ pub(super) struct Table {
     records: BTreeMap<(Offset, Partition, bool), Link>,
     /// By the partition that they wait for, oldest first.
     ranges: SortedMap<Partition, Vec<Span>>,
+    pub(super) moved: MovedGroups,
 }
 
 struct Link {
@@ -59,7 +61,7 @@ struct Span {
 
 impl Table {
     pub(super) fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.ranges.is_empty()
+        self.records.is_empty() && self.ranges.is_empty() && self.moved.is_empty()
     }
 
     /// `view` is that of the partition that the barrier refers to.
@@ -108,12 +110,14 @@ impl Table {
             let end = spans.iter().filter(applies).map(|it| it.end).max()?;
             Some((*partition, Predecessor::Below(end)))
         });
-        self.links(offset).chain(shared).find_map(|(partition, until)| {
+        let wait = self.links(offset).chain(shared).find_map(|(partition, until)| {
             Some(Wait { partition, until, obstacle: view(partition).obstacle(until, group)? })
-        })
+        });
+        wait.or_else(|| self.moved.wait((offset, group), view))
     }
 
-    /// Whether the record waits only for records of its key, all of which are committed.
+    /// Whether the record waits only for records of its key, all of which are committed. Never after the growth of a
+    /// Kafka topic: nothing would order the redrives of a key that is parked in two partitions.
     pub(super) fn follows_committed<'a>(
         &self,
         (offset, group): (Offset, &Group),
@@ -121,6 +125,7 @@ impl Table {
     ) -> bool {
         let mut spans = self.ranges.values().flatten();
         group.is_some()
+            && !self.moved.contains(group)
             && !spans.any(|it| it.applies != Applies::Keyless && it.records.contains(&offset))
             && self.links(offset).all(|(of, until)| view(of).is_committed(until, group))
     }
@@ -133,6 +138,7 @@ impl Table {
 
     /// Removes the barriers that a new view of `partition` lets pass.
     pub(super) fn prune(&mut self, partition: Partition, view: &View) {
+        self.moved.prune(partition, view);
         let mut behind = Vec::new();
         self.records.retain(|(at, of, _), link| {
             let stays = *of != partition || view.obstacle(link.until, &link.group).is_some();

@@ -7,6 +7,8 @@ use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
 use crate::types::{GroupKey, IsolatedProgress, LetterKind, Offset, Progress};
 
+const ANYWHERE: Predecessor = Predecessor::Below(Offset::new(u64::MAX));
+
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -65,6 +67,28 @@ impl View {
             && self.is_committed(Predecessor::Record(offset), &group)
     }
 
+    /// The offset below which every record is finished or has a dead letter.
+    pub(crate) const fn next(&self) -> Offset {
+        self.progress.next
+    }
+
+    /// Whether a record is finished or has a dead letter. Its group and tenant are given by their hashes.
+    pub(crate) fn covers_hashed(&self, offset: Offset, group: u64, tenant: u64) -> bool {
+        self.progress.covers(offset)
+            || self.isolated.as_ref().is_some_and(|it| it.covers_hashed(offset, group, tenant))
+    }
+
+    /// The source offset from which a group is held.
+    pub(crate) fn held_from(&self, group: &Group) -> Option<Offset> {
+        self.held(ANYWHERE, group).map(|(_, held)| held.source)
+    }
+
+    /// The obstacle of a [`Moved`](super::Moved) wait. A record is parked only after its own waits, so all held records
+    /// of the group are earlier than one that is unfinished.
+    pub(super) fn obstacle_of_moved(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
+        self.held_obstacle(ANYWHERE, group).or_else(|| self.obstacle(until, group))
+    }
+
     pub(crate) fn starting_at(self, earliest: Offset) -> Self {
         Self { earliest, ..self }
     }
@@ -97,7 +121,7 @@ impl View {
     }
 
     /// Whether the predecessor is finished or has a dead letter.
-    pub(super) fn is_committed(&self, until: Predecessor, group: &Group) -> bool {
+    pub(crate) fn is_committed(&self, until: Predecessor, group: &Group) -> bool {
         let (isolated, key) = (self.isolated.as_ref(), group.as_ref());
         match until {
             // A skip says nothing about the earlier records of its group.

@@ -1,5 +1,6 @@
 //! Holds a group whose next record waits for another partition, and releases it.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -33,15 +34,19 @@ impl State {
         }
     }
 
-    /// Returns the chunk if it can be admitted without looking up its barriers.
+    /// Returns the chunk if it can be admitted without looking up its barriers. Its log has `count` partitions.
     pub(crate) fn queue_for_barriers(
         &mut self,
         claim: Claim,
         chunk: Chunk,
         has_barriers: bool,
+        count: NonZeroU32,
     ) -> Option<Chunk> {
         let may_wait = has_barriers && self.ordering() != Order::Unordered;
-        if !may_wait && !self.barriers.queues(claim) {
+        if !may_wait
+            && !self.barriers.queues(claim)
+            && !self.may_follow_growth(claim.partition, &chunk, count)
+        {
             return Some(chunk);
         }
         if self.assignment.owns(claim) {
@@ -211,7 +216,8 @@ impl State {
             let is_stuck = is_parked
                 && letters.is_some_and(|it| it.kind.holds() && it.source < end)
                 || self.barriers.is_current(source)
-                    && (end <= admitted || is_stalled)
+                    // A cycle of doubtful waits is broken before the partition counts as stalled.
+                    && (is_stalled || end <= admitted && !self.barriers.has_doubts(source.log))
                     && is_quiet();
             !is_stuck
         })

@@ -95,6 +95,7 @@ impl State {
         let bytes_max = self.config.options.progress_bytes_max;
         let fits = |it: &Progress| bytes_max.is_none_or(|max| it.to_bytes().len() <= max);
         let new = self.executor.progress(claim).or_else(|| self.claimed.expired(partition));
+        let new = new.or_else(|| self.growths.due(partition));
         let current = new.as_ref().filter(|_| self.config.options.exactly_once).cloned();
         // A transaction is fenced by its progress, so a redrive's outputs need one although it has not changed.
         let is_needed = self.config.options.exactly_once && self.unsent_in(partition) > 0;
@@ -117,6 +118,7 @@ impl State {
         };
         let is_current =
             current.is_some_and(|it| it.with_other_marks(&progress.other_marks()) == progress);
+        let progress = self.with_growth(partition, progress, fits);
         let progress = self.claimed.with_digest(partition, progress, fits);
         let has_overflow = self.config.options.progress_overflow.is_some();
         let progress = progress.with_raised_epochs(has_overflow).filter(fits).unwrap_or(progress);
@@ -139,6 +141,8 @@ impl State {
         let progress = restored.as_ref().unwrap_or(progress);
         let plain = self.claimed.committed(claim.partition, progress);
         let progress = plain.as_ref().unwrap_or(progress);
+        let unmarked = self.growth_committed(*claim, progress);
+        let progress = unmarked.as_ref().unwrap_or(progress);
         if self.assignment.owns(*claim) {
             self.claimed.set_overflowed(claim.partition, overflows.then_some(progress));
             if let Some(outputs) = &mut self.outputs {

@@ -163,6 +163,7 @@ impl State {
                 .describe_hang(SLOW_AFTER, now.0)
                 .into_iter()
                 .chain(self.describe_lost_session())
+                .chain(self.describe_growths())
                 .chain(self.dependency.slowdowns(TOP_GROUPS, now.0))
                 .collect(),
             counters: self.summary(),
@@ -228,6 +229,7 @@ impl State {
             commit_age: now.saturating_duration_since(committed_at),
             isolated: overview.isolated,
             at_barrier: self.barriers.count_in(partition),
+            growing: self.growths.is_changing(partition),
             dead_letters: self.dead_letters.counts(partition).0,
             park_retention_percent: self.dead_letters.retention_used(partition),
             outputs_unsent: self.unsent_in(partition),

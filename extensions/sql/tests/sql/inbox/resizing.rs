@@ -51,15 +51,13 @@ crate::on_each_database! {
                 log.resize(new).await.unwrap();
                 send(&log, [moving(&log, "2"), moving(&log, "1")]).await;
                 drain(&inbox, once(&log)).await;
-                for growth in [Growth::Unordered, Growth::Multiples { original: 1 }] {
-                    // It lists no resizes, like a Kafka topic.
-                    let topic = Hooked::new(log.clone()).with_growth(growth);
-                    let (store, mut found) = (log.store(), Vec::new());
-                    let summary = Reconcile::new(&inbox, "s").run(&topic, &store, |it| found.push(it.to_string())).await.unwrap();
-                    assert_eq!((summary.applied, summary.duplicates, summary.differences), (2, 1, u64::from(skips)), "{found:?}");
-                    let overtook = format!("applied before partition {}, offset 0", old - 1);
-                    assert!(found.iter().all(|it| it.ends_with(&overtook)), "{found:?}");
-                }
+                // It lists no resizes, like a Kafka topic.
+                let topic = Hooked::new(log.clone()).with_growth(Growth::Unordered);
+                let (store, mut found) = (log.store(), Vec::new());
+                let summary = Reconcile::new(&inbox, "s").run(&topic, &store, |it| found.push(it.to_string())).await.unwrap();
+                assert_eq!((summary.applied, summary.duplicates, summary.differences), (2, 1, u64::from(skips)), "{found:?}");
+                let overtook = format!("applied before partition {}, offset 0", old - 1);
+                assert!(found.iter().all(|it| it.ends_with(&overtook)), "{found:?}");
             }
         }
 

@@ -44,8 +44,16 @@ fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Inst
     };
     state.dead_letters.set_loaded(CLAIM, state.config.dead_letter_logs.iter().map(empty).collect());
     let asked = Asked::default();
-    let accepted =
-        Accepted { claim: CLAIM, key: key(), progress, end, keys: None, asked, had_pointer: false };
+    let accepted = Accepted {
+        claim: CLAIM,
+        key: key(),
+        progress,
+        end,
+        keys: None,
+        asked,
+        had_pointer: false,
+        growth: None,
+    };
     let claim = std::future::ready(Ok(accepted)).boxed().shared();
     state.assignment().start_claims(|_| claim.clone());
     assert!(claim.now_or_never().is_some());

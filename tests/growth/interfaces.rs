@@ -1,0 +1,116 @@
+//! A growth through each interface and executor.
+
+use futures::StreamExt;
+use procession::{
+    Batch, Budget, Bulk, ConsumerBuilder, ErrorKind, Failure, GroupKey, Log, Order, Partition,
+    Record, Timestamp, Turn,
+};
+use procession_slots::{Slots, SlotsOptions};
+
+use crate::cases::grown_while_stopped;
+use crate::site::{Partitioner, Setup, Site, ms};
+use crate::support::hooked::Hooked;
+
+/// The index of that order in [`SETUPS`].
+pub(crate) const PER_PARTITION: usize = 6;
+pub(crate) const SETUPS: [Setup; 8] = [
+    |builder| builder,
+    |builder| builder.batch(4, ms(0)),
+    |builder| builder.budget(Budget::new(48, 1 << 20)),
+    |builder| builder.progress_bytes_max(300),
+    |builder| builder.tenant("digit", |key: &GroupKey| Some(key.as_str()?[5..6].to_owned().into())),
+    |builder| builder.ordering_header("case"),
+    |builder| builder.order(Order::PerPartition),
+    |builder| builder.executor(Slots::new(SlotsOptions::new().slots(4))),
+];
+
+#[test]
+fn every_executor_and_setting_keeps_the_order() {
+    for setup in SETUPS {
+        let site = grown_while_stopped(Partitioner::Java, setup);
+        site.world
+            .block_on(setup(site.member()).until_end().run_local(|turn| site.handle(turn, ms(10))))
+            .unwrap();
+        site.assert_in_order();
+    }
+}
+
+#[test]
+fn a_stream_keeps_the_order() {
+    let site = grown_while_stopped(Partitioner::Custom, |builder| builder);
+    let deliveries = site.member().until_end().stream().unwrap();
+    site.world.block_on(deliveries.for_each_concurrent(None, async |delivery| {
+        let delivery = delivery.unwrap();
+        site.world.sleep(ms(10)).await;
+        site.apply(&delivery);
+        delivery.ack().unwrap();
+    }));
+    site.assert_in_order();
+}
+
+#[test]
+fn a_bulk_keeps_the_order() {
+    let site = grown_while_stopped(Partitioner::Custom, |builder| builder);
+    let sink = site.clone();
+    let handler = move |turns: Vec<Turn>| {
+        let site = sink.clone();
+        async move {
+            site.world.sleep(ms(10)).await;
+            turns.iter().for_each(|turn| site.apply(turn));
+            Ok::<_, Failure>(())
+        }
+    };
+    site.world
+        .block_on(Bulk::new(50).run(site.member().until_end().build().unwrap(), handler))
+        .unwrap();
+    site.assert_in_order();
+}
+
+#[test]
+fn a_store_that_cannot_be_read_stops_the_consumer_at_a_growth_before_any_record() {
+    let site = Site::new(4, Partitioner::Java);
+    let run = |setup: Setup| {
+        let builder =
+            ConsumerBuilder::new("test", site.topic.client(), Hooked::new(site.topic.log.store()));
+        site.world.block_on(
+            setup(site.configure(builder)).until_end().run_local(|turn| site.handle(turn, ms(1))),
+        )
+    };
+    site.world.block_on(site.send_rounds(50, 1, 4));
+    run(|builder| builder).unwrap();
+    site.topic.grow(6);
+    site.world.block_on(site.send_rounds(50, 1, 6));
+    let error = run(|builder| builder).unwrap_err();
+    assert_eq!((error.kind(), site.unfinished()), (ErrorKind::Unsupported, 50));
+    assert!(
+        error.to_string().contains("`OffsetStore::read`")
+            && error.to_string().contains("`allow_split_groups`")
+    );
+    run(ConsumerBuilder::allow_split_groups).unwrap();
+    site.assert_in_order();
+}
+
+/// Each event of an account has its own record key.
+#[test]
+fn an_ordering_key_that_a_growth_splits_runs_by_timestamp_and_stops_at_a_tie() {
+    for step in [1, 0] {
+        let site = Site::new(1, Partitioner::Java);
+        let run = || {
+            let builder = site.member().ordering_header("account").until_end();
+            site.world.block_on(builder.run_local(|turn| site.handle(turn, ms(10))))
+        };
+        run().unwrap();
+        site.topic.grow(2);
+        for number in 0..6_u32 {
+            let event = Record::new(format!("event-{number}"), number.to_string())
+                .with_header("account", "a");
+            let event = event.with_timestamp(Timestamp::from_millis((number * step).into()));
+            let batch = Batch::one(Partition::new(number % 2), event);
+            site.world.block_on(site.topic.append(batch));
+        }
+        let ended = run().map(drop).map_err(|error| error.kind());
+        let expected = if step == 1 { (Ok(()), 6) } else { (Err(ErrorKind::Config), 0) };
+        assert_eq!((ended, site.done("a")), expected);
+        assert_eq!(site.reordered(), [""; 0]);
+    }
+}
