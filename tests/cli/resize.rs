@@ -70,3 +70,41 @@ fn a_topic_grows_only_when_the_groups_that_would_reorder_keys_are_drained() {
     let resized = folder.run(&format!("resize {log} --partitions 5 --json")).json();
     assert_eq!(resized, [json!({"from": 3, "to": 5, "drained": []})]);
 }
+
+#[cfg(feature = "kafka")]
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn status_and_explain_show_a_growth_and_consume_keeps_the_order() {
+    use procession::{Murmur2, Router};
+
+    use crate::kafka::{topic, variable};
+
+    let (folder, name) = (Folder::new(), topic("grown"));
+    let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
+    let routes =
+        |key: &String| [2, 3].map(|count| Murmur2.route(key.as_bytes(), count.try_into().unwrap()));
+    let key =
+        (0..).map(|number| format!("case-{number}")).find(|key| routes(key) == [1, 0]).unwrap();
+    let send = |step| {
+        folder
+            .pipe(
+                format!("k,step\n{key},{step}\n"),
+                &format!("send {log} --key k -X partitioner=murmur2_random"),
+            )
+            .ok();
+    };
+    let consume = format!("consume {log} --subscription {name} --until-end");
+    folder.ok(&consume);
+    send("opened");
+    folder.ok(&format!("resize {log} --partitions 3"));
+    send("closed");
+
+    assert!(
+        folder.ok(&format!("status {log} --subscription {name}")).contains("has gained partitions")
+    );
+    let explain = format!("explain {log} {key} --subscription {name}");
+    assert_eq!(folder.fields(&explain, "partition unfinished"), json!([1, 2]));
+    assert!(folder.ok(&explain).contains("in partition 0 must wait"));
+    let printed = folder.ok(&consume);
+    assert!(printed.find("opened").unwrap() < printed.find("closed").unwrap(), "{printed}");
+}

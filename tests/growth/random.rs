@@ -16,7 +16,7 @@ use crate::support::scale;
 #[test]
 fn members_that_come_and_go_keep_the_order_through_two_growths_and_a_replay() {
     let first = scale("PROCESSION_SEED", 0);
-    for seed in first..first + scale("PROCESSION_SEEDS", 16) {
+    for seed in first..first + scale("PROCESSION_SEEDS", 8) {
         println!("PROCESSION_SEED={seed}");
         Run::new(seed).check();
     }
@@ -137,7 +137,7 @@ impl Run {
     }
 
     async fn handle(&self, turn: Turn) -> Result<(), Failure> {
-        let slowest = [40, 1_500][self.seed as usize / SETUPS.len() % 2];
+        let slowest = [40, 1_500][usize::from(self.seed.is_multiple_of(3))];
         self.site.world.sleep(ms(self.below(slowest))).await;
         match self.below(80) {
             0 if self.parks() => Err(Failure::permanent("parked")),

@@ -1,6 +1,7 @@
 //! Reads and changes the [`Marks`] of a progress.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -85,6 +86,13 @@ impl Progress {
     #[must_use]
     pub fn follows_growth(&self) -> bool {
         self.growth().is_some()
+    }
+
+    /// Whether keys may have unfinished records in several partitions, because a Kafka topic has gained some and now
+    /// has this many.
+    #[must_use]
+    pub fn is_growing(&self, partitions: NonZeroU32) -> bool {
+        self.growth().is_some_and(|mark| mark.is_changing() || mark.count < partitions)
     }
 
     pub(crate) fn growth(&self) -> Option<GrowthMark> {

@@ -51,6 +51,9 @@ struct Row<'a> {
     lag: Option<u64>,
     /// Whether the log has shrunk, so that no new records are routed to the partition.
     is_retired: bool,
+    /// Whether the topic has gained partitions, and keys that have moved may wait for this one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_growing: bool,
     has_parked_groups: bool,
     /// The newest errors of the partition's letters. Set only with `--park`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -171,6 +174,8 @@ async fn show(
                 committed: progress.map(|progress| progress.next.get()),
                 lag: subscription.map(|_| progress.unwrap_or(&no_progress).lag(*earliest, *end)),
                 is_retired: partition >= log.info().partitions.get(),
+                is_growing: progress
+                    .is_some_and(|progress| progress.is_growing(log.info().partitions)),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 errors: letters.as_ref().map(|all| {
                     let own = all.iter().filter(|it| it.origin.partition.get() == partition);
@@ -287,5 +292,11 @@ fn text(
     let hold = hold
         .map_or_else(String::new, |(name, it)| it.advice(log, name, !members.is_empty()) + "\n");
     let members: Vec<_> = members.iter().map(|member| format!("member: {member}\n")).collect();
-    format!("{title}\n{hold}{}{}", members.concat(), table.print(None))
+    let growth = match rows.iter().any(|row| row.is_growing) {
+        true => {
+            "the topic has gained partitions; keys that have moved wait for their earlier records\n"
+        }
+        false => "",
+    };
+    format!("{title}\n{growth}{hold}{}{}", members.concat(), table.print(None))
 }

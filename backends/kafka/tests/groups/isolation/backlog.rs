@@ -90,7 +90,7 @@ fn each_topic_of_a_subscription_catches_up_from_its_own_log() {
 }
 
 /// The most groups whose cursors fit the default commit metadata.
-const GROUPS_MAX: usize = 145;
+const GROUPS_MAX: usize = 143;
 
 /// Pauses these hot keys, and appends `each` records of each, with a cold record after every fifth.
 fn append_lagging(topic: &Topic, member: &Member, groups: Range<usize>, each: usize) -> usize {

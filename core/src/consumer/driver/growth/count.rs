@@ -57,6 +57,9 @@ pub(in crate::consumer::driver) async fn confirm_count(
     partition: PartitionId,
     chunk: &Chunk,
 ) -> Result<(), Error> {
+    if engine.locked(|state| state.growths().mark(partition)).is_none() {
+        return Ok(());
+    }
     let log = engine.log(partition);
     note_count(engine, partition.log, &*log);
     if !engine.locked(|state| state.growths().check(partition, chunk)) {

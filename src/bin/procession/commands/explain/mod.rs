@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use procession::backend::RoutingEpoch;
+use procession::backend::{Growth, RoutingEpoch};
 use procession::{
     ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition,
     Position, Progress, SubscriptionOffsets, Timestamp, Unfinished,
@@ -103,6 +103,8 @@ struct Head {
     age_ms: u64,
     #[serde(skip)]
     routing: RoutingEpoch,
+    #[serde(skip)]
+    time: Timestamp,
 }
 
 /// From this many unfinished records on, the advice mentions a hot key.
@@ -241,6 +243,21 @@ impl<'a> Subject<'a> {
         Ok(all)
     }
 
+    /// While a topic grows, the partitions in which the key has letters or unfinished records. It lists no earlier counts.
+    async fn partitions_in_growth(&self, key: &GroupKey) -> Result<BTreeSet<Partition>, CliError> {
+        let count = self.log.info().partitions;
+        if self.log.growth() == Growth::Coordinated
+            || !self.offsets.all_progress().await?.iter().flatten().any(|it| it.is_growing(count))
+        {
+            return Ok(BTreeSet::new());
+        }
+        let found = search(&**self.log, &self.offsets, &self.args.key).await?.places;
+        let unfinished =
+            found.into_iter().filter(|(found, _)| found == key).map(|(_, partition)| partition);
+        let letters = self.entries.iter().filter(|(_, entry)| entry.group.as_ref() == Some(key));
+        Ok(unfinished.chain(letters.map(|(_, entry)| entry.origin.partition)).collect())
+    }
+
     fn entries_of(&self, partition: Partition) -> Vec<&'a Entry<'a>> {
         self.entries.iter().copied().filter(|(_, it)| it.origin.partition == partition).collect()
     }
@@ -258,6 +275,10 @@ impl<'a> Subject<'a> {
             if !routes.contains(&route(resize.from)) {
                 routes.push(route(resize.from));
             }
+        }
+        if partition.is_none() {
+            let moved = self.partitions_in_growth(key).await?;
+            routes.extend(moved.into_iter().filter(|moved| *moved != route(info.partitions)));
         }
         let earliest = log.ends(Position::Earliest).await?;
         // A dead letter knows the partition better than the router.
@@ -289,7 +310,7 @@ impl<'a> Subject<'a> {
 /// After a resize, a group may have records in several partitions. The oldest that is not done decides its state.
 fn merge(mut parts: Vec<Explanation<'_>>) -> Option<Explanation<'_>> {
     parts.sort_by_key(|it| {
-        let head = it.head.as_ref().map(|head| head.routing);
+        let head = it.head.as_ref().map(|head| (head.routing, head.time));
         (head.is_none(), head, it.state == State::Idle, it.letters == 0)
     });
     parts.into_iter().reduce(|mut first, later| {
@@ -395,6 +416,7 @@ async fn explain<'a>(
             offset: head.offset.get(),
             age_ms: now.saturating_sub(head.log_time.as_millis()).max(0).unsigned_abs(),
             routing: head.routing,
+            time: head.log_time,
         }),
         unfinished: found.records,
         is_complete: found.is_complete,
