@@ -71,7 +71,8 @@ def test_the_permits_keep_their_order_through_two_growths(run, built, rng, kills
 
     def is_finished():
         assert all(member.is_running() for member in members), "expected the members to keep running"
-        run.cli("parked", "redrive", "--log", run.kafka.log(f"{topic}-parked"), "--all")
+        # It fails once nothing is parked.
+        run.start([run.binary, "parked", "redrive", "--log", run.kafka.log(f"{topic}-parked"), "--all"]).wait()
         return len(service.done) == len(events)
 
     wait_until(is_finished, "the parked cases", TIMEOUT_S, poll_s=3)

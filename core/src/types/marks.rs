@@ -227,7 +227,13 @@ impl Marks {
             HANDOVERS => {
                 self.handovers = std::iter::from_fn(|| take_handover(&mut value)).collect();
             }
-            GROWTH if let Some(growth) = GrowthMark::read(value) => self.growth = Some(growth),
+            GROWTH => {
+                self.growth = GrowthMark::read(value);
+                match self.growth {
+                    Some(_) => self.others.remove(&tag),
+                    None => self.others.insert(tag, Bytes::copy_from_slice(value)),
+                };
+            }
             _ => _ = self.others.insert(tag, Bytes::copy_from_slice(value)),
         }
         Some(())

@@ -269,7 +269,6 @@ pub(super) fn assemble(
         cleanup: Mutex::new(cleanup),
         cleanup_read_at: Mutex::default(),
         source_check: SourceCheck::default(),
-        count_lane: Lane::new(),
         clients: Arc::clone(clients),
     }))
 }

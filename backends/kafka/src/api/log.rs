@@ -19,7 +19,6 @@ use super::uncommitted::Uncommitted;
 use crate::cluster::{Clients, MetadataClient, describe, name_hash, without_id};
 use crate::config::KafkaOptions;
 use crate::support::errors::{from_code, kind_of};
-use crate::support::pool::Lane;
 use crate::support::{lock, spawn_blocking};
 
 /// Transaction markers leave gaps in most reads of some topics, so a gap refreshes the cleanup policy only this often.
@@ -134,8 +133,6 @@ pub(super) struct Shared {
     pub(super) cleanup_read_at: Mutex<Option<Instant>>,
     pub(super) source_check: SourceCheck,
     pub(super) clients: Arc<Clients>,
-    /// Its own, so that a partition without a leader does not delay the count.
-    pub(super) count_lane: Lane,
 }
 
 impl KafkaLog {
@@ -293,9 +290,9 @@ impl Log for KafkaLog {
     }
 
     async fn resizes(&self) -> Result<Vec<Resize>, Error> {
-        let refresh = self.0.state.refresher();
-        let count = move |_| refresh().map(|_| Vec::new());
-        self.0.clients.pool().run(self.0.count_lane, "count the partitions", count).await
+        // Not on the pool, which closes the clients for offset queries only when it is idle.
+        let _one = self.0.clients.counting().lock().await;
+        spawn_blocking("count the partitions", self.0.state.refresher()).await.map(|_| Vec::new())
     }
 
     fn has_barriers(&self, chunk: &Chunk) -> bool {

@@ -1,8 +1,8 @@
 //! Reads and writes a consumer group's commits without joining it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 use procession_core::{
     Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, Partition, PartitionId, Progress,
@@ -18,7 +18,7 @@ use crate::native::{
 };
 use crate::offsets::{CommitMetadata, DecodedCommit, Ignored};
 use crate::support::errors::{error, from_code, is_no_response, kind_of};
-use crate::support::{lock, spawn_blocking};
+use crate::support::{lock, spawn, spawn_blocking};
 
 /// The timeout of one request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,19 +52,45 @@ pub(super) async fn keys_of(
     .await
 }
 
+/// How long a member keeps the client for other members' progress after its last read.
+const KEEP_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct KeptClient {
+    client: Option<OffsetClient>,
+    /// Set while a thread waits to close the client.
+    used_at: Option<Instant>,
+}
+
+fn close_when_idle(kept: &Weak<Mutex<KeptClient>>) {
+    loop {
+        std::thread::sleep(KEEP_FOR / 10);
+        let Some(kept) = kept.upgrade() else { return };
+        let mut kept = lock(&kept);
+        if kept.used_at.is_none_or(|at| at.elapsed() >= KEEP_FOR) {
+            *kept = KeptClient::default();
+            return;
+        }
+    }
+}
+
 /// The progress of `keys`, which are of one subscription and of the log `topic`. It does not wait for commits that a
 /// transaction has pending. The client is `kept` for the next call, because barriers poll this.
 pub(super) async fn progress_of(
     log: &KafkaLog,
-    kept: Arc<Mutex<Option<OffsetClient>>>,
+    kept: Arc<Mutex<KeptClient>>,
     keys: &[Key],
     topic: Arc<LogInfo>,
 ) -> Result<Vec<Option<Progress>>, Error> {
     let (log, keys, operation) = (log.clone(), keys.to_vec(), "read progress");
     spawn_blocking(operation, move || {
-        let mut kept = lock(&kept);
+        let (idle, mut kept) = (Arc::downgrade(&kept), lock(&kept));
+        if kept.used_at.replace(Instant::now()).is_none() {
+            // Without the thread, the client stays until the member is dropped.
+            drop(spawn("idle", move || close_when_idle(&idle)));
+        }
         let group = &*keys[0].subscription;
-        let client = match kept.take().filter(|client| client.group == group) {
+        let client = match kept.client.take().filter(|client| client.group == group) {
             Some(client) => client,
             None => OffsetClient::with(
                 log,
@@ -75,7 +101,7 @@ pub(super) async fn progress_of(
         };
         // After a failure the client is dropped: it may only know brokers that are gone.
         let found = client.read_in(&topic, &keys.iter().map(|key| key.partition).collect())?;
-        *kept = Some(client);
+        kept.client = Some(client);
         let found: BTreeMap<_, _> = found.into_iter().collect();
         Ok(keys.iter().map(|key| found.get(&key.partition)?.metadata.progress.clone()).collect())
     })

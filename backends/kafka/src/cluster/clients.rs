@@ -31,6 +31,7 @@ pub(crate) struct Clients {
     /// For offset queries, by [`Isolation`]. Closed when the pool is idle.
     queries: Arc<Mutex<[Option<Arc<Consumer>>; 2]>>,
     pool: Pool,
+    counting: futures::lock::Mutex<()>,
     /// Oldest first.
     occasional_readers: Mutex<VecDeque<CloseReader>>,
     is_producer_valid: Mutex<bool>,
@@ -72,6 +73,7 @@ impl Clients {
             metadata: Mutex::default(),
             queries,
             pool: Pool::new(close),
+            counting: futures::lock::Mutex::default(),
             occasional_readers: Mutex::default(),
             is_producer_valid: Mutex::default(),
             has_unchecked_topic: AtomicBool::default(),
@@ -80,6 +82,11 @@ impl Clients {
 
     pub(crate) const fn pool(&self) -> &Pool {
         &self.pool
+    }
+
+    /// Held by a log while it asks for its partition count, so that many topics take one thread.
+    pub(crate) const fn counting(&self) -> &futures::lock::Mutex<()> {
+        &self.counting
     }
 
     /// The metadata client, for a log that connects.

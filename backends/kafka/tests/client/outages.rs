@@ -72,6 +72,9 @@ fn a_partition_without_a_leader_keeps_no_other_waiting_and_is_claimed_when_it_ha
         let log = site.log();
         let (store, subscription) = (log.store(), site.subscription.as_str().into());
         let key = Key { subscription, log: log.info().uuid, partition: Partition::new(0) };
+        // A last partition without progress would count as added, and its keys would wait for the first.
+        let last = Key { partition: Partition::new(1), ..key.clone() };
+        store.claim(&last, Epoch::FIRST, Some(Offset::ZERO)).await.unwrap();
         let (epoch, _) =
             store.claim(&key, Epoch::FIRST, Some(Offset::ZERO)).await.unwrap().unwrap();
         let mut done = Ranges::default();

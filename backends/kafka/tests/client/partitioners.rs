@@ -232,26 +232,35 @@ fn a_first_send_waits_through_an_outage_until_its_delivery_timeout() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_consumer_reports_a_key_of_two_partitioners_but_not_one_that_growth_has_moved() {
-    let (site, start) = (site(4), now());
-    send_with("consistent_random", &site, 0..215, start);
-    block_on(Admin::new(&broker()).widen(&site.topic, 6));
-    send_with("consistent_random", &site, 0..215, start + 1_000);
     let (sender, splits) = mpsc::channel();
-    let builder = site.log().subscribe(&*site.subscription).on_warning(move |warning| {
-        if let Warning::GroupSplit { group, .. } = warning {
-            sender.send(group.to_string()).unwrap();
-        }
-    });
-    let handler = |_| async { Ok::<_, Error>(()) };
-    let member = Member::start(builder.build().unwrap(), move |it| block_on(it.run(handler)));
-    site.wait_for_commits(6, 430);
+    let join = |site: &Site| {
+        let sender = sender.clone();
+        let builder = site.log().subscribe(&*site.subscription).on_warning(move |warning| {
+            if let Warning::GroupSplit { group, .. } = warning {
+                sender.send(group.to_string()).unwrap();
+            }
+        });
+        let handler = |_| async { Ok::<_, Error>(()) };
+        Member::start(builder.build().unwrap(), move |it| block_on(it.run(handler)))
+    };
+    let (grown, start) = (site(4), now());
+    send_with("consistent_random", &grown, 0..215, start);
+    block_on(Admin::new(&broker()).widen(&grown.topic, 6));
+    send_with("consistent_random", &grown, 0..215, start + 1_000);
+    let member = join(&grown);
+    grown.wait_for_commits(6, 430);
+    member.leave();
 
     // Only these keys have two partitioners, and only the first split is reported.
-    send_with("consistent_random", &site, 1_000..1_100, start + 2_000);
-    send_with("murmur2_random", &site, 1_000..1_100, start + 3_000);
+    let mixed = site(6);
+    send_with("consistent_random", &mixed, 0..215, start);
+    let member = join(&mixed);
+    mixed.wait_for_commits(6, 215);
+    send_with("consistent_random", &mixed, 1_000..1_100, start + 2_000);
+    send_with("murmur2_random", &mixed, 1_000..1_100, start + 3_000);
     let key = splits.recv_timeout(PATIENCE).unwrap();
     assert_eq!(key.len(), "case-1000".len(), "{key}");
-    site.wait_for_commits(6, 630);
+    mixed.wait_for_commits(6, 415);
     member.leave();
     assert_eq!(splits.try_iter().count(), 0);
 }
