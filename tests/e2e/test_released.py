@@ -4,12 +4,14 @@ The release is built from the git history, below target/released. A folder given
 and in `examples/` the SQL programs from tests/compat/generate.
 """
 
+import itertools
 import json
 import re
 import shutil
 import signal
 import sqlite3
 import subprocess
+import time
 import tomllib
 from contextlib import closing
 from pathlib import Path
@@ -104,6 +106,44 @@ def test_turns_are_handed_over_in_an_upgrade_and_in_a_downgrade(run: Run, old: P
     outcome = group.finish()
     print(outcome)
     assert (outcome.repeats, outcome.overlaps, outcome.overtakes) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("is_rolling", [False, True])
+def test_a_topic_grows_in_order_after_an_upgrade(run: Run, old: Path, is_rolling: bool) -> None:
+    """It grows after a rolling deploy, or before this version has ever run. The release then takes over again."""
+    topic, keys = run.kafka.new_topic(4), 100
+    log, send_numbers = run.kafka.log(topic), itertools.count()
+    (run.folder / "procession.toml").write_text(
+        run.start([str(old / "procession"), "init", log, "--subscription", topic]).ended().output.read_text()
+    )
+    accepted = run.serve(lambda _: time.sleep(0.2) or 204)
+
+    def start(cli: str) -> Process:
+        return run.start([cli, "consume", log, "--config=procession.toml", f"--http=http://127.0.0.1:{run.port}/"])
+
+    def send(rounds: int) -> None:
+        rows = [f"key{key},{number}" for number in itertools.islice(send_numbers, rounds) for key in range(keys)]
+        run.cli("send", log, "--key=key", given="\n".join(["key,number", *rows]))
+
+    def stop_after(rounds: int, member: Process) -> None:
+        wait_until(lambda: len(accepted) >= rounds * keys, f"{rounds} records of each key")
+        member.send_signal(signal.SIGTERM)
+        member.ended()
+
+    send(1)
+    first = start(str(old / "procession"))
+    second = start(run.binary) if is_rolling else None
+    wait_until(lambda: not second or run.kafka.describe_group(topic).members == 2, "both members")
+    stop_after(1, first)
+    send(10)
+    run.kafka.grow(topic, 6)
+    send(5)
+    stop_after(16, second or start(run.binary))
+    send(1)
+    stop_after(17, start(str(old / "procession")))
+    for key in range(keys):
+        numbers = [int(json.loads(request.body)["number"]) for request in accepted if request.key == f"key{key}"]
+        assert numbers == list(range(17)), f"key{key}"
 
 
 def test_a_release_uses_migrated_sqlite_tables(run: Run, old: Path) -> None:

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use procession::{Budget, ConsumerBuilder, Failure, Letters, Order, Policy, Turn};
+use procession::{Budget, ConsumerBuilder, Failure, Letters, Order, Policy, Start, Turn};
 use procession_memory::MemoryLog;
 
 use crate::site::{Partitioner, Setup, Site, is_growing, key, ms, secs};
@@ -140,6 +140,42 @@ fn a_new_subscription_keeps_the_order_of_a_topic_that_grew_earlier() {
         site.finish(|builder| builder);
         site.assert_in_order();
         assert!(site.changes().is_empty());
+    }
+}
+
+#[test]
+fn a_new_subscription_finds_an_earlier_growth_behind_an_import_of_few_keys() {
+    let site = Site::new(6, Partitioner::Java);
+    site.world.block_on(async {
+        site.send_rounds(6, 1_500, 4).await;
+        site.send_rounds(KEYS, 3, 4).await;
+        site.send_rounds(KEYS, 2, 6).await;
+    });
+    site.finish(|builder| builder);
+    site.assert_in_order();
+}
+
+#[test]
+fn a_subscription_that_begins_just_after_a_growth_keeps_the_order_of_a_stale_producer() {
+    // With records from before the growth, it starts at the end. Without, its members see the keys that arrive.
+    for (earlier, members) in [(true, 6), (false, 2)] {
+        let site = Site::new(6, Partitioner::Java);
+        if earlier {
+            site.world.block_on(site.send_rounds(KEYS, 1, 4));
+            site.forget_sends();
+        }
+        let members = (0..members).map(|_| site.member().start(Start::Latest));
+        site.during(
+            members,
+            async |turn| site.handle(turn, ms(500)).await,
+            async |_| {
+                site.world.sleep(secs(1)).await;
+                site.send_rounds(KEYS, 4, 4).await;
+                site.send_rounds(KEYS, 2, 6).await;
+                site.until_done().await;
+            },
+        );
+        site.assert_in_order();
     }
 }
 

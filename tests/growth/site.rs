@@ -219,6 +219,11 @@ impl Site {
         );
     }
 
+    /// For records that the subscription will not read.
+    pub(crate) fn forget_sends(&self) {
+        self.seen.lock().unwrap().sent.clear();
+    }
+
     /// For a replay from the earliest offsets.
     pub(crate) fn forget_effects(&self) {
         self.seen.lock().unwrap().done.clear();

@@ -86,6 +86,9 @@ class Kafka(Server):
         self._admin.create_topics([ADMIN.NewTopic(topic, partitions, config=settings)])[topic].result()
         wait_until(lambda: topic in self.topics(), f"the topic {topic}")
 
+    def grow(self, topic: str, partitions: int) -> None:
+        self._admin.create_partitions([ADMIN.NewPartitions(topic, partitions)])[topic].result()
+
     def delete(self, topic: str) -> None:
         self._admin.delete_topics([topic])[topic].result()
         wait_until(lambda: topic not in self.topics(), f"the deletion of {topic}")

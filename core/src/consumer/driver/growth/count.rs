@@ -65,7 +65,8 @@ pub(in crate::consumer::driver) async fn confirm_count(
     if !engine.locked(|state| state.growths().check(partition, chunk)) {
         log.resizes().await?;
         note_count(engine, partition.log, &*log);
-        engine.locked(|state| state.growths().forget_hash(partition));
+        let now = engine.now().1;
+        engine.update(|state, effects| state.recounted(partition, now, effects));
     }
     Ok(())
 }

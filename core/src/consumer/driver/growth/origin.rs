@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,8 @@ use crate::{Error, ErrorKind};
 /// The lowest partitions are sampled, because they are the oldest.
 const SAMPLED_PARTITIONS: u32 = 4;
 const SAMPLED_RECORDS: u64 = 1024;
+const STEPS: u64 = 4;
+const ENOUGH_KEYS: usize = 48;
 /// A partition that cannot be read must not keep the others from starting.
 const SAMPLE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -150,38 +153,45 @@ pub(super) async fn read_all(
     engine.store.read_many(&(0..count.get()).map(key).collect::<Vec<_>>()).await
 }
 
-/// The offset from which a partition without progress will be read.
-pub(super) async fn start_of(
-    engine: &Engine,
-    id: PartitionId,
-    log: &dyn Log,
-) -> Result<Offset, Error> {
-    match engine.locked(|state| state.assignment().start_of(id)) {
-        Some(start) => Ok(start),
-        None => Ok(log.end(id.partition, Position::Earliest).await?.unwrap_or_default()),
-    }
-}
-
-/// Reads the first unfinished records, as far as that succeeds in time.
+/// Reads the first unfinished records, or the last ones if few are unfinished, as far as that succeeds in time. If they
+/// have few keys, it also reads at even steps up to the end.
 async fn sample(engine: &Engine, id: LogId, log: &dyn Log, stored: &[Option<Progress>]) -> Sample {
     let count = log.readable_partitions().get();
     let mut sample = Sample::default();
     if count == 1 {
         return sample;
     }
-    let span = async |partition: Partition| {
-        let from = match stored.get(partition.get() as usize) {
-            Some(Some(progress)) => progress.next,
-            _ => start_of(engine, PartitionId::new(id, partition), log).await.ok()?,
-        };
+    let range = async |partition: Partition| {
+        let earliest = log.end(partition, Position::Earliest).await.ok()??;
         let end = log.end(partition, Position::End).await.ok()??;
-        Some((partition, from..end.min(Offset::new(from.get().saturating_add(SAMPLED_RECORDS)))))
+        let chosen =
+            engine.locked(|state| state.assignment().start_of(PartitionId::new(id, partition)));
+        let next =
+            stored.get(partition.get() as usize).and_then(|progress| Some(progress.as_ref()?.next));
+        let last = Offset::new(end.get().saturating_sub(SAMPLED_RECORDS));
+        Some((
+            partition,
+            next.or(chosen).unwrap_or_default().min(last).max(earliest).get()..end.get(),
+        ))
     };
     let read = async {
         let partitions = (0..count.min(SAMPLED_PARTITIONS)).map(Partition::new);
-        let mut spans: Spans = join_all(partitions.map(span)).await.into_iter().flatten().collect();
-        while let Ok(Some(chunks)) = read_next(log, &mut spans).await {
-            chunks.iter().for_each(|chunk| sample.add(chunk));
+        let ranges: Vec<_> = join_all(partitions.map(range)).await.into_iter().flatten().collect();
+        for step in 0..=STEPS {
+            let span = |(partition, range): &(Partition, Range<u64>)| {
+                let further = range.end.saturating_sub(range.start).saturating_sub(SAMPLED_RECORDS);
+                let from = range.start + further / STEPS * step;
+                let to = range.end.min(from.saturating_add(SAMPLED_RECORDS));
+                (step == 0 || further > 0)
+                    .then_some((*partition, Offset::new(from)..Offset::new(to)))
+            };
+            let mut spans: Spans = ranges.iter().filter_map(span).collect();
+            while let Ok(Some(chunks)) = read_next(log, &mut spans).await {
+                chunks.iter().for_each(|chunk| sample.add(chunk.partition, &chunk.records));
+            }
+            if sample.keys() >= ENOUGH_KEYS {
+                break;
+            }
         }
     };
     select(pin!(read), pin!(sleep(engine, SAMPLE_WITHIN))).await;

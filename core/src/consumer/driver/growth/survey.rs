@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 
 use super::count::note_count;
-use super::origin::{read_all, start_of};
+use super::origin::read_all;
 use crate::consumer::driver::barrier::split_error;
 use crate::consumer::driver::dead_letter::view_of;
 use crate::consumer::driver::overflow;
@@ -90,6 +90,14 @@ pub(in crate::consumer::driver) fn look_up_moved(
 fn surveyed<'a>(engine: &Engine, records: &'a [Stored]) -> Vec<Surveyed<'a>> {
     let surveyed = |stored| Some(Surveyed { stored, group: engine.config.group_of(stored)? });
     records.iter().filter_map(surveyed).collect()
+}
+
+/// The offset from which a partition without progress will be read.
+async fn start_of(engine: &Engine, id: PartitionId, log: &dyn Log) -> Result<Offset, Error> {
+    match engine.locked(|state| state.assignment().start_of(id)) {
+        Some(start) => Ok(start),
+        None => Ok(log.end(id.partition, Position::Earliest).await?.unwrap_or_default()),
+    }
 }
 
 /// Feeds the survey of one change. A round that fails can be repeated.

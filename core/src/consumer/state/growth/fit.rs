@@ -40,6 +40,11 @@ impl Fit {
         self.candidates.first().copied().filter(|_| self.is_proven)
     }
 
+    /// Whether no known hash explains all keys.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.candidates.is_empty()
+    }
+
     /// Takes the hash that an earlier owner has found, unless a key has contradicted it since.
     pub(super) fn adopt(&mut self, hash: Option<KnownHash>) {
         if let Some(hash) = hash.filter(|hash| self.candidates.contains(hash)) {

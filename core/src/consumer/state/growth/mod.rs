@@ -10,6 +10,7 @@
 
 mod fit;
 mod origin;
+mod stale;
 mod survey;
 
 pub(crate) use origin::{Sample, Sibling, inherit};
@@ -19,6 +20,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use self::fit::Fit;
+use self::stale::StaleProducers;
 use crate::log::Chunk;
 use crate::sorted_map::SortedMap;
 use crate::types::{GrowthMark, GrowthPhase, LogId, Offset, PartitionId, Progress, Timestamp};
@@ -43,6 +45,8 @@ struct Claimed {
 
 struct Followed {
     fit: Fit,
+    /// `None` under an ordering key, and once a change has been seen.
+    stale: Option<StaleProducers>,
     /// Changes when what a member has read of the other partitions may no longer hold.
     generation: u64,
 }
@@ -76,8 +80,14 @@ impl Growths {
         is_by_record_key: bool,
     ) {
         self.claims.insert(id, Claimed { mark, durable, given_up: GivenUp::default() });
-        let fit = || if is_by_record_key { Fit::new() } else { Fit::none() };
-        let log = self.logs.get_or_insert_with(id.log, || Followed { fit: fit(), generation: 0 });
+        let log = self.logs.get_or_insert_with(id.log, || Followed {
+            fit: if is_by_record_key { Fit::new() } else { Fit::none() },
+            stale: is_by_record_key.then(StaleProducers::default),
+            generation: 0,
+        });
+        if mark.settled.is_some() {
+            log.stale = None;
+        }
         if mark.is_changing() {
             self.renew(id.log);
         } else {
@@ -142,25 +152,36 @@ impl Growths {
         has_grown
     }
 
-    /// Checks the keys of a steady partition. Returns false if they contradict its hash, as they do after a growth.
+    /// Checks the keys of a steady partition. Returns false if they suggest a growth.
     pub(crate) fn check(&mut self, id: PartitionId, chunk: &Chunk) -> bool {
         let mark = self.mark(id).filter(|mark| !mark.is_changing());
         let Some((mark, log)) = mark.zip(self.logs.get_mut(&id.log)) else { return true };
-        let fits = log.fit.check(chunk, mark.count);
+        let mut fits = log.fit.check(chunk, mark.count);
+        if let Some(stale) = log.stale.as_mut().filter(|_| !fits || log.fit.has_failed()) {
+            stale.see(chunk, mark.count);
+            fits &= stale.found().is_none();
+        }
         if log.fit.hash() != mark.hash {
             self.update_hashes(id.log);
         }
         fits
     }
 
-    /// Keys have contradicted the hash of a steady partition, and the log has not grown.
-    pub(crate) fn forget_hash(&mut self, id: PartitionId) {
-        if self.mark(id).is_some_and(|mark| !mark.is_changing())
-            && let Some(log) = self.logs.get_mut(&id.log)
-        {
+    /// Keys of a steady partition have suggested a growth, and the count is the same. Returns whether they show an
+    /// earlier growth, which starts a change.
+    pub(super) fn count_is_unchanged(&mut self, id: PartitionId, now: Timestamp) -> bool {
+        let is_steady = self.mark(id).is_some_and(|mark| !mark.is_changing());
+        let Some(log) = self.logs.get_mut(&id.log).filter(|_| is_steady) else { return false };
+        let Some((count, hash)) = log.stale.as_ref().and_then(StaleProducers::found) else {
             log.fit = Fit::none();
             self.update_hashes(id.log);
+            return false;
+        };
+        for Claimed { mark, .. } in self.claims_of_mut(id.log) {
+            *mark = GrowthMark::steady(count, Some(hash)).at_count(mark.latest_count(), now);
         }
+        self.renew(id.log);
+        true
     }
 
     /// Whether the keys of a steady partition fit a known hash.
@@ -232,6 +253,7 @@ impl Growths {
         self.generation += 1;
         if let Some(log) = self.logs.get_mut(&log) {
             log.generation = self.generation;
+            log.stale = None;
         }
     }
 

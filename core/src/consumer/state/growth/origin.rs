@@ -1,14 +1,13 @@
 //! Decides whether a partition without a current mark is in a change.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use super::fit::EVIDENCE_BITS;
 use crate::known_hash::KnownHash;
-use crate::log::Chunk;
-use crate::types::{GroupKey, GrowthMark, GrowthPhase, Offset, Timestamp};
+use crate::types::{GrowthMark, GrowthPhase, Offset, Partition, Stored, Timestamp};
 
-/// One partition explains any key, so this many must be misplaced in it to show that the log once had only that.
+/// This many keys must be misplaced in the first partition to show that the log once had no other.
 const MISPLACED_MIN: usize = 8;
 
 /// The mark of any partition of the log, and its committed offset.
@@ -41,60 +40,64 @@ pub(crate) fn inherit(siblings: &[Sibling]) -> Option<GrowthMark> {
     Some(GrowthMark { phase, ..GrowthMark::steady(oldest.count, oldest.hash) })
 }
 
-/// The distinct keys of the first unfinished records of some partitions, in order.
+/// Keys with the partitions in which they were found.
 #[derive(Default)]
 pub(crate) struct Sample {
-    keys: BTreeMap<u32, Vec<GroupKey>>,
-    seen: HashSet<(u32, GroupKey)>,
+    /// Each key's partition, and its value under each of [`KnownHash::ALL`].
+    keys: BTreeSet<(u32, [u32; KnownHash::ALL.len()])>,
 }
 
 impl Sample {
-    pub(crate) fn add(&mut self, chunk: &Chunk) {
-        let partition = chunk.partition.get();
-        for key in chunk.records.iter().filter_map(|stored| stored.key()).filter(|key| **key != "")
-        {
-            if self.seen.insert((partition, key.clone())) {
-                self.keys.entry(partition).or_default().push(key.clone());
-            }
-        }
+    pub(crate) fn add(&mut self, partition: Partition, records: &[Stored]) {
+        // librdkafka sends an empty key to any partition.
+        let keys = records.iter().filter_map(Stored::key).filter(|key| **key != "");
+        self.keys.extend(
+            keys.map(|key| (partition.get(), KnownHash::ALL.map(|hash| hash.of(key.as_ref())))),
+        );
     }
 
-    /// A count below the `present` one at which a known partitioner has placed the oldest keys.
+    pub(crate) fn keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// A count below the `present` one at which a known partitioner has placed some of the keys.
     pub(crate) fn earlier_count(&self, present: NonZeroU32) -> Option<(NonZeroU32, KnownHash)> {
-        KnownHash::ALL.into_iter().find_map(|hash| {
-            let hashes =
-                |keys: &Vec<GroupKey>| keys.iter().map(|key| hash.of(key.as_ref())).collect();
+        KnownHash::ALL.into_iter().enumerate().find_map(|(index, hash)| {
             let hashed: Vec<_> =
-                self.keys.iter().map(|(partition, keys)| (*partition, hashes(keys))).collect();
+                self.keys.iter().map(|(partition, hashes)| (*partition, hashes[index])).collect();
             Some((earlier_count(&hashed, present)?, hash))
         })
     }
 }
 
-/// `hashed` has each partition with the hashes of its keys.
-fn earlier_count(hashed: &[(u32, Vec<u32>)], present: NonZeroU32) -> Option<NonZeroU32> {
-    // The keys that `count` explains, up to the first that it does not in each partition.
-    let explained = |count: NonZeroU32| {
-        hashed.iter().flat_map(move |(partition, hashes)| {
-            let fitting = hashes.iter().take_while(move |hash| **hash % count == *partition);
-            fitting.map(move |hash| (*partition, *hash))
-        })
+/// `hashed` has the partition and the hash of each key.
+fn earlier_count(hashed: &[(u32, u32)], present: NonZeroU32) -> Option<NonZeroU32> {
+    let (placed, misplaced): (Vec<_>, Vec<_>) =
+        hashed.iter().copied().partition(|(partition, hash)| *hash % present == *partition);
+    let evidence_for = |count: NonZeroU32| {
+        let possible = misplaced.iter().filter(|(partition, _)| *partition < count.get());
+        let explained = possible.clone().filter(|(partition, hash)| *hash % count == *partition);
+        (evidence(explained.count(), possible.count(), count), count)
     };
-    let is_evidence = |keys: usize, count: NonZeroU32| {
-        keys as f64 * f64::from(count.get()).log2() >= EVIDENCE_BITS
-    };
-    let counts = || (2..=present.get()).rev().filter_map(NonZeroU32::new);
-    // A divisor of the true count explains fewer partitions, so the highest count is tried first.
-    let found = counts().find(|count| {
-        let moved = explained(*count).filter(|(partition, hash)| *hash % present != *partition);
-        is_evidence(moved.count(), *count)
-    });
-    found.or_else(|| {
-        let is_used = counts().any(|count| {
-            is_evidence(explained(count).filter(|(partition, _)| *partition > 0).count(), count)
-        });
-        let (_, first) = hashed.first().filter(|(partition, _)| *partition == 0)?;
-        let misplaced = first.iter().take(4 * MISPLACED_MIN).filter(|hash| **hash % present != 0);
-        (is_used && misplaced.count() >= MISPLACED_MIN).then_some(NonZeroU32::MIN)
+    let counts = (2..present.get()).filter_map(NonZeroU32::new);
+    let best = counts.map(evidence_for).max_by(|one, other| one.0.total_cmp(&other.0));
+    best.filter(|(bits, _)| *bits >= EVIDENCE_BITS).map(|(_, count)| count).or_else(|| {
+        // One partition explains any key, so only the other partitions can show the partitioner.
+        let in_others =
+            |keys: &[(u32, u32)]| keys.iter().filter(|(partition, _)| *partition > 0).count();
+        let is_used = in_others(&misplaced) == 0
+            && evidence(in_others(&placed), in_others(&placed), present) >= EVIDENCE_BITS;
+        (is_used && misplaced.len() >= MISPLACED_MIN).then_some(NonZeroU32::MIN)
     })
+}
+
+/// In bits, how unlikely it is that so many of these keys fit `count` partitions by chance: the Chernoff bound.
+fn evidence(fitting: usize, keys: usize, count: NonZeroU32) -> f64 {
+    let (chance, share) = (1.0 / f64::from(count.get()), fitting as f64 / keys.max(1) as f64);
+    let surprise =
+        |seen: f64, expected: f64| if seen > 0.0 { seen * (seen / expected).log2() } else { 0.0 };
+    if share <= chance {
+        return 0.0;
+    }
+    keys as f64 * (surprise(share, chance) + surprise(1.0 - share, 1.0 - chance))
 }

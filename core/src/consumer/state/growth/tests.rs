@@ -46,7 +46,7 @@ fn a_hash_needs_many_distinct_keys_and_is_contradicted_by_a_moved_one() {
     assert!(!growths.check(PARTITION, &placed(0, 400, by(HASH, 6))));
     assert_eq!(growths.mark(PARTITION), Some(proven));
 
-    growths.forget_hash(PARTITION);
+    assert!(!growths.count_is_unchanged(PARTITION, Timestamp::default()));
     assert!(growths.check(PARTITION, &placed(0, 400, by(HASH, 6))));
     assert_eq!(growths.mark(PARTITION), Some(GrowthMark::steady(count(4), None)));
 }
@@ -77,12 +77,20 @@ fn a_second_growth_restarts_the_wait_for_producers_and_keeps_the_cut() {
 fn a_sample_finds_an_earlier_count_only_in_a_log_that_grew() {
     let found = |present: u32, place: &dyn Fn(u32, &[u8]) -> u32| {
         let mut sample = Sample::default();
-        (0..present.min(4)).for_each(|partition| sample.add(&placed(partition, 200, place)));
+        for chunk in (0..present.min(4)).map(|partition| placed(partition, 200, place)) {
+            sample.add(chunk.partition, &chunk.records);
+        }
         sample.earlier_count(count(present)).map(|(count, hash)| (count.get(), hash))
     };
     for hash in KnownHash::ALL {
         for (from, to) in [(2, 3), (2, 4), (4, 6), (4, 8), (6, 9), (12, 16)] {
             assert_eq!(found(to, &by(hash, from)), Some((from, hash)), "{hash:?} {from} {to}");
+            let both =
+                |number: u32, key: &[u8]| hash.route(key, count([from, to][number as usize % 2]));
+            assert!(
+                from == 12 || found(to, &both) == Some((from, hash)),
+                "{hash:?} {from} and {to}"
+            );
             assert_eq!(found(to, &by(hash, to)), None, "{hash:?} {to}");
         }
         let from_one = |number, key: &[u8]| if number < 50 { 0 } else { hash.route(key, count(4)) };

@@ -79,6 +79,18 @@ impl State {
         }
     }
 
+    /// The keys of a chunk have suggested a growth, and the log has been asked for its count.
+    pub(crate) fn recounted(
+        &mut self,
+        partition: PartitionId,
+        now: Timestamp,
+        effects: &mut Effects,
+    ) {
+        if self.growths.count_is_unchanged(partition, now) {
+            self.commit_now(effects);
+        }
+    }
+
     /// Whether a chunk cannot be admitted at once, because the log has grown or may have. It has `count` partitions.
     pub(super) fn may_follow_growth(
         &mut self,

@@ -243,19 +243,27 @@ impl<'a> Subject<'a> {
         Ok(all)
     }
 
-    /// While a topic grows, the partitions in which the key has letters or unfinished records. It lists no earlier counts.
+    /// While a topic grows, the partitions in which the key has unfinished records or letters, or may have letters that
+    /// `--park` does not show. A topic lists no earlier counts.
     async fn partitions_in_growth(&self, key: &GroupKey) -> Result<BTreeSet<Partition>, CliError> {
-        let count = self.log.info().partitions;
-        if self.log.growth() == Growth::Coordinated
-            || !self.offsets.all_progress().await?.iter().flatten().any(|it| it.is_growing(count))
-        {
+        if self.log.growth() == Growth::Coordinated {
             return Ok(BTreeSet::new());
         }
+        let (count, all) = (self.log.info().partitions, self.offsets.all_progress().await?);
+        if !all.iter().flatten().any(|progress| progress.is_growing(count)) {
+            return Ok(BTreeSet::new());
+        }
+        let unchecked = (0..).map(Partition::new).zip(&all).filter_map(|(partition, progress)| {
+            lacks_park_log(progress.as_ref()?, &self.entries_of(partition)).then_some(partition)
+        });
         let found = search(&**self.log, &self.offsets, &self.args.key).await?.places;
         let unfinished =
             found.into_iter().filter(|(found, _)| found == key).map(|(_, partition)| partition);
         let letters = self.entries.iter().filter(|(_, entry)| entry.group.as_ref() == Some(key));
-        Ok(unfinished.chain(letters.map(|(_, entry)| entry.origin.partition)).collect())
+        Ok(unfinished
+            .chain(unchecked)
+            .chain(letters.map(|(_, entry)| entry.origin.partition))
+            .collect())
     }
 
     fn entries_of(&self, partition: Partition) -> Vec<&'a Entry<'a>> {
