@@ -8,13 +8,19 @@ pub enum KnownHash {
     /// The Java client's.
     Murmur2 = 1,
     /// librdkafka's.
+    #[cfg(feature = "crc32")]
     Crc32 = 2,
     /// Sarama's.
     Fnv1a = 3,
 }
 
 impl KnownHash {
-    pub(crate) const ALL: [Self; 3] = [Self::Murmur2, Self::Crc32, Self::Fnv1a];
+    pub(crate) const ALL: [Self; 2 + cfg!(feature = "crc32") as usize] = [
+        Self::Murmur2,
+        #[cfg(feature = "crc32")]
+        Self::Crc32,
+        Self::Fnv1a,
+    ];
 
     /// The partition of `key`.
     #[must_use]
@@ -25,6 +31,7 @@ impl KnownHash {
     pub(crate) fn of(self, key: &[u8]) -> u32 {
         match self {
             Self::Murmur2 => murmur2(key) & 0x7fff_ffff,
+            #[cfg(feature = "crc32")]
             Self::Crc32 => crc32fast::hash(key),
             Self::Fnv1a => {
                 let step =

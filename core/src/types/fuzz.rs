@@ -38,7 +38,7 @@ fn marks() -> Marks {
         left_by_seek: Some(progress(2, &[(4, 5)])),
         committer: Some(Epoch::FIRST),
         handovers: [(Epoch::FIRST, super::Timestamp::from_millis(9000))].into(),
-        growth: super::GrowthMark::read(&[4, 2, 0xac, 2, 1, 2, 6, 7]),
+        growth: super::GrowthMark::read(&[4, 3, 0xac, 2, 1, 2, 6, 7]),
         others: [(200, Bytes::from_static(b"newer"))].into(),
     }
 }

@@ -128,13 +128,13 @@ mod tests {
         let steady = GrowthMark {
             cut: Offset::new(300),
             settled: Some(Offset::ZERO),
-            ..GrowthMark::steady(four, Some(KnownHash::Crc32))
+            ..GrowthMark::steady(four, Some(KnownHash::Fnv1a))
         };
         let changing = steady.at_count(six, Timestamp::from_millis(7_000));
         for (mark, bytes) in [
-            (steady, &[105, 6, 4, 2, 0xac, 2, 1, 0][..]),
-            (steady.after_seek(), &[105, 5, 4, 2, 0, 1, 1]),
-            (changing, &[105, 8, 4, 2, 0xac, 2, 1, 2, 6, 7]),
+            (steady, &[105, 6, 4, 3, 0xac, 2, 1, 0][..]),
+            (steady.after_seek(), &[105, 5, 4, 3, 0, 1, 1]),
+            (changing, &[105, 8, 4, 3, 0xac, 2, 1, 2, 6, 7]),
         ] {
             let progress = Progress::default().with_growth(Some(mark));
             assert_eq!((&progress.marks[..], progress.growth()), (bytes, Some(mark)));

@@ -10,10 +10,10 @@ use crate::failure::Class;
 use crate::log::Log;
 use crate::store::Key;
 use crate::types::{
-    AbsentKey, Budget, Filter, GroupKey, KeyExtractor, LETTER_HEADER, LogId, LogUuid, PartitionId,
-    Record, Stored,
+    AbsentKey, Budget, Filter, GroupKey, KeyExtractor, LETTER_HEADER, LogId, LogUuid, Partition,
+    PartitionId, Record, Stored,
 };
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, wording};
 
 /// The options of a consumer, with the identities of its logs.
 pub(crate) struct Config {
@@ -255,6 +255,23 @@ impl Config {
     pub(crate) fn error(&self, kind: ErrorKind) -> Error {
         let error = Error::new(kind, format!("run subscription \"{}\"", self.subscription));
         self.identities(|logs| error.among(&logs.names))
+    }
+
+    /// The error for an ordering key that has records in partition `one` and in `other`.
+    pub(crate) fn split_error(
+        &self,
+        group: &GroupKey,
+        one: Partition,
+        other: PartitionId,
+    ) -> Error {
+        let hint = format!(
+            "the ordering key \"{}\" has unfinished records in partitions {one} and {}, which have no order; make \
+             the producers use one record key for each ordering key, and set `allow_split_groups` to run the \
+             records that are already split",
+            wording::key(group),
+            other.partition,
+        );
+        self.error(ErrorKind::Config).with_hint(hint).in_partition(other)
     }
 
     /// Adds the source partition to an error from a store or a log.

@@ -3,8 +3,6 @@
 mod laggards;
 mod splits;
 
-pub(super) use splits::split_error;
-
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

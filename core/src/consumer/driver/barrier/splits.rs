@@ -21,10 +21,9 @@ use crate::sorted_map::SortedMap;
 use crate::store::Key;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::types::{
-    Budget, Claim, GroupKey, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored,
-    Timestamp,
+    Budget, Claim, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp,
 };
-use crate::{Error, ErrorKind, wording};
+use crate::{Error, ErrorKind};
 
 /// What a member reads for one chunk, in equal parts for the partitions. The next chunks catch up with the rest.
 const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
@@ -299,30 +298,14 @@ impl Pass<'_> {
             if is_split {
                 let [one, other] = places;
                 let partition = PartitionId::new(self.survey.log, other.partition);
-                let error = split_error(self.engine, &sighting.group, one.partition, partition);
+                let error =
+                    self.engine.config.split_error(&sighting.group, one.partition, partition);
                 let error = error.at_offset(other.last_offset);
                 return Err(self.survey.failure.insert(error).clone());
             }
         }
         Ok(())
     }
-}
-
-/// The error for a group that has records in partition `one` and in `other`.
-pub(in crate::consumer::driver) fn split_error(
-    engine: &Engine,
-    group: &GroupKey,
-    one: Partition,
-    other: PartitionId,
-) -> Error {
-    let hint = format!(
-        "the ordering key \"{}\" has unfinished records in partitions {one} and {}, which have no order; make the \
-         producers use one record key for each ordering key, and set `allow_split_groups` to run the records that are \
-         already split",
-        wording::key(group),
-        other.partition,
-    );
-    engine.config.error(ErrorKind::Config).with_hint(hint).in_partition(other)
 }
 
 /// The first parked record of the group of `successor`. Its record key tells a move from a split.

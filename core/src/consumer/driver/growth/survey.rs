@@ -9,7 +9,6 @@ use futures::future::try_join_all;
 
 use super::count::note_count;
 use super::origin::read_all;
-use crate::consumer::driver::barrier::split_error;
 use crate::consumer::driver::dead_letter::view_of;
 use crate::consumer::driver::overflow;
 use crate::consumer::driver::wait::{retry, sleep, until};
@@ -80,7 +79,9 @@ pub(in crate::consumer::driver) fn look_up_moved(
             answer.unanswered
         }
         Err(split) => {
-            engine.fail(split_error(engine, &split.group, split.other, id).at_offset(split.offset));
+            engine.fail(
+                engine.config.split_error(&split.group, split.other, id).at_offset(split.offset),
+            );
             Some(first)
         }
     }

@@ -14,8 +14,8 @@ mod view;
 pub(crate) use earlier::EarlierLetters;
 pub(crate) use moved::Moved;
 pub(crate) use splits::{Parked, Sighting, Splits};
-pub(crate) use table::{Applies, Wait};
-pub(crate) use view::{Obstacle, View};
+pub(crate) use table::Applies;
+pub(crate) use view::{Obstacle, View, Wait};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::table::Wait;
-use super::view::View;
+use super::view::{View, Wait};
 use crate::dead_letter::Group;
 use crate::resize::Predecessor;
 use crate::types::{GroupKey, Offset, Partition};

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::moved::MovedGroups;
-use super::view::{Obstacle, View};
+use super::view::{View, Wait};
 use crate::dead_letter::Group;
 use crate::resize::{Barrier, Predecessor};
 use crate::sorted_map::SortedMap;
@@ -27,14 +27,6 @@ pub(crate) enum Applies {
     Epoch,
     /// The records of a routing epoch that have no key.
     Keyless,
-}
-
-/// What a record waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wait {
-    pub(crate) partition: Partition,
-    pub(crate) until: Predecessor,
-    pub(crate) obstacle: Obstacle,
 }
 
 #[derive(Default)]
@@ -198,6 +190,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+    use crate::consumer::state::barriers::Obstacle;
     use crate::dead_letter::HeldGroup;
     use crate::types::{LetterKind, Progress};
 

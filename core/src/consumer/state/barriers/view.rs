@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
-use crate::types::{GroupKey, IsolatedProgress, LetterKind, Offset, Progress};
+use crate::types::{GroupKey, IsolatedProgress, LetterKind, Offset, Partition, Progress};
 
 const ANYWHERE: Predecessor = Predecessor::Below(Offset::new(u64::MAX));
 
@@ -22,6 +22,14 @@ pub(crate) struct View {
     removals: Option<u64>,
     /// The partition's earliest offset, read after the progress.
     earliest: Offset,
+}
+
+/// What a record waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub(crate) partition: Partition,
+    pub(crate) until: Predecessor,
+    pub(crate) obstacle: Obstacle,
 }
 
 /// Why a record cannot pass a barrier.

@@ -8,7 +8,7 @@ use crate::resize::Predecessor;
 use crate::router::{Router, SipRouter};
 use crate::types::{Partition, Record, Stored};
 
-const HASH: KnownHash = KnownHash::Crc32;
+const HASH: KnownHash = KnownHash::Murmur2;
 
 fn count(partitions: u32) -> NonZeroU32 {
     NonZeroU32::new(partitions).unwrap()
