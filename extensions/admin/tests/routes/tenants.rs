@@ -59,6 +59,8 @@ fn dead_letters_are_listed_redriven_and_discarded_by_tenant() {
     assert_eq!(client.post("/api/redrive?tenant=a%26b").ok()["dead_letters"], 2);
     app.wait_for_dead_letters(1);
     app.wait_for_handled(&["bad 1", "2"]);
+    // The status counts a redrive before the park log has its result.
+    wait_until(|| client.get("/api/dead-letters").ok()["total"] == 1);
     assert_eq!(client.get("/api/dead-letters").ok()["groups"][0]["key"], "d/1");
 }
 

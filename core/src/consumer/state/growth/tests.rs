@@ -32,7 +32,7 @@ fn owner() -> Growths {
 }
 
 #[test]
-fn a_hash_needs_many_distinct_keys_and_is_contradicted_by_a_moved_one() {
+fn a_hash_needs_many_distinct_keys_and_is_contradicted_by_one_that_it_has_not_placed() {
     let mut growths = owner();
     let mut one_key = placed(0, 400, by(HASH, 4));
     one_key.records = vec![one_key.records[0].clone(); 100];
@@ -43,11 +43,12 @@ fn a_hash_needs_many_distinct_keys_and_is_contradicted_by_a_moved_one() {
     assert!(growths.check(PARTITION, &placed(0, 400, by(HASH, 4))));
     growths.set_cuts(PARTITION.log, &[Offset::new(9); 4]);
     let proven = GrowthMark { cut: Offset::new(9), ..GrowthMark::steady(count(4), Some(HASH)) };
-    assert!(!growths.check(PARTITION, &placed(0, 400, by(HASH, 6))));
+    let foreign = placed(0, 400, by(KnownHash::Fnv1a, 4));
+    assert!(!growths.check(PARTITION, &foreign));
     assert_eq!(growths.mark(PARTITION), Some(proven));
 
     assert!(!growths.count_is_unchanged(PARTITION, Timestamp::default()));
-    assert!(growths.check(PARTITION, &placed(0, 400, by(HASH, 6))));
+    assert!(growths.check(PARTITION, &foreign));
     assert_eq!(growths.mark(PARTITION), Some(GrowthMark::steady(count(4), None)));
 }
 
