@@ -119,7 +119,8 @@ def test_a_topic_grows_in_order_after_an_upgrade(run: Run, old: Path, is_rolling
     accepted = run.serve(lambda _: time.sleep(0.2) or 204)
 
     def start(cli: str) -> Process:
-        return run.start([cli, "consume", log, "--config=procession.toml", f"--http=http://127.0.0.1:{run.port}/"])
+        options = ["--subscription", topic, "--config=procession.toml", f"--http=http://127.0.0.1:{run.port}/"]
+        return run.start([cli, "consume", log, *options])
 
     def send(rounds: int) -> None:
         rows = [f"key{key},{number}" for number in itertools.islice(send_numbers, rounds) for key in range(keys)]
