@@ -45,6 +45,9 @@ impl Location {
             return file(text);
         };
         match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix("//")) {
+            ("memory", _) => Err(
+                "a memory log exists only inside a program; for a folder with this name, put `./` in front",
+            ),
             ("file", None) => file(rest.as_ref()),
             ("file", Some(path)) if path.starts_with('/') => file(path.as_ref()),
             ("kafka", Some(address)) if address.contains(['@', '?']) => {
@@ -82,6 +85,12 @@ impl<'de> serde::Deserialize<'de> for Location {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         Self::parse(String::deserialize(from)?.as_ref()).map_err(serde::de::Error::custom)
     }
+}
+
+/// The name in `memory:NAME`.
+pub(crate) fn memory_name(text: &OsStr) -> Option<&str> {
+    let (scheme, name) = text.to_str()?.split_once(':')?;
+    scheme.eq_ignore_ascii_case("memory").then_some(name)
 }
 
 /// Whether the text sets a password as the connection strings of libpq, JDBC, ODBC and .NET do.
@@ -133,6 +142,7 @@ mod tests {
             assert_eq!(parse(path), Ok(Location::File("data/orders".into())));
         }
         assert_eq!(parse("./file:a"), Ok(Location::File("./file:a".into())));
+        assert!(parse("memory:a").is_err() && parse("./memory:a").is_ok());
         let kafka = Location::Kafka { brokers: "a:1,b:2".into(), topic: "orders".into() };
         assert_eq!(parse("kafka://a:1,b:2/orders"), Ok(kafka));
     }

@@ -681,7 +681,8 @@ impl Chunk {
 pub enum Position {
     /// The lowest readable offset.
     Earliest,
-    /// The offset after the last readable record.
+    /// The offset after the last readable record. On Kafka, an open transaction hides the records behind it; to read
+    /// them all, use [`Records`](crate::Records).
     End,
     /// The first record with a log time at or after this time, or the end if there is none.
     Time(Timestamp),

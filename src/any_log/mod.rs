@@ -10,17 +10,19 @@ use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, BoxFuture, Budget, Chunk, CleanupPolicy, ConsumerBuilder, Enlisted,
     Error, Growth, Log, LogInfo, LogUuid, Offset, OffsetStore, Partition, Position, Producer,
-    Progress, Resize, SubscriptionOffsets, Version, Want,
+    Progress, Records, Resize, SubscriptionOffsets, Version, Want,
 };
 use procession_file::FileLog;
 #[cfg(feature = "kafka")]
 use procession_kafka::KafkaLog;
+#[cfg(feature = "memory")]
+use procession_memory::MemoryLog;
 #[cfg(feature = "postgres")]
 use procession_postgres::PostgresLog;
 
 pub use self::open::AnyLogOptions;
 
-/// A file log, a PostgreSQL log or a Kafka topic, so that one program runs on each. Clones share the log.
+/// A file log, a PostgreSQL log, a Kafka topic or a memory log, so that one program runs on each. Clones share the log.
 ///
 /// ```
 /// use procession::{AnyLog, BoxError, Record};
@@ -50,6 +52,9 @@ pub enum AnyLog {
     /// A log in PostgreSQL.
     #[cfg(feature = "postgres")]
     Postgres(PostgresLog),
+    /// A log in memory, for tests.
+    #[cfg(feature = "memory")]
+    Memory(MemoryLog),
 }
 
 /// Evaluates an expression with the log of any backend.
@@ -61,6 +66,8 @@ macro_rules! either {
             AnyLog::Kafka($log) => $expression,
             #[cfg(feature = "postgres")]
             AnyLog::Postgres($log) => $expression,
+            #[cfg(feature = "memory")]
+            AnyLog::Memory($log) => $expression,
         }
     };
 }
@@ -70,6 +77,23 @@ impl AnyLog {
     #[must_use]
     pub fn producer(&self) -> Producer {
         either!(self, log => log.producer())
+    }
+
+    /// Reads all records as a stream, without a subscription.
+    pub fn records(&self) -> Records {
+        Records::new(self.clone())
+    }
+
+    /// Opens the log `name` beside this one: in the same parent folder, Kafka cluster or PostgreSQL schema, and with the
+    /// same login. A topic must exist, and any other log is created if it is missing.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the log may have been created. The call can be repeated.
+    ///
+    /// # Errors
+    /// Those of the backend's method, such as [`FileLog::sibling`].
+    pub async fn sibling(&self, name: &str) -> Result<Self, Error> {
+        either!(self, log => Box::pin(log.sibling(name)).await.map(Self::from))
     }
 
     /// Starts building a consumer for the subscription `name`, which on Kafka is a consumer group. Consumers of one
@@ -82,8 +106,7 @@ impl AnyLog {
     /// calls on the builder override the settings.
     ///
     /// It opens the logs that `procession init` names, beside this one, and creates those that are missing. A failing
-    /// record is retried for 10 minutes, and then its key is parked. The circuit breaker is on, and a turn times out
-    /// after 25 s. The method of each backend has the details, such as [`FileLog::subscribe_for_production`].
+    /// record is retried for 10 minutes, and then its key is parked. The method of each backend has the details, such as [`FileLog::subscribe_for_production`].
     ///
     /// # Cancel safety
     /// If the future is dropped, some logs may have been created. The call can be repeated.
@@ -126,7 +149,9 @@ impl AnyLog {
     fn lag_boxed<'a>(&'a self, subscription: &'a str) -> BoxFuture<'a, Result<Vec<u64>, Error>> {
         Box::pin(async move {
             match self {
-                Self::File(log) => lag_of_file(log, subscription).await,
+                Self::File(log) => lag_of(log, &log.offsets(subscription)).await,
+                #[cfg(feature = "memory")]
+                Self::Memory(log) => lag_of(log, &log.offsets(subscription)).await,
                 #[cfg(feature = "kafka")]
                 Self::Kafka(log) => log.lag(subscription).await,
                 #[cfg(feature = "postgres")]
@@ -147,13 +172,15 @@ impl AnyLog {
             Self::Kafka(_) => Ok(()),
             #[cfg(feature = "postgres")]
             Self::Postgres(_) => Ok(()),
+            #[cfg(feature = "memory")]
+            Self::Memory(_) => Ok(()),
         }
     }
 }
 
-async fn lag_of_file(log: &FileLog, subscription: &str) -> Result<Vec<u64>, Error> {
+async fn lag_of(log: &dyn Log, offsets: &SubscriptionOffsets) -> Result<Vec<u64>, Error> {
     // Read progress first: concurrent commits then overstate the lag, and never understate it.
-    let committed = log.offsets(subscription).all_progress().await?;
+    let committed = offsets.all_progress().await?;
     let mut committed: Vec<_> = committed.into_iter().map(Option::unwrap_or_default).collect();
     let earliest = log.ends(Position::Earliest).await?;
     let ends = log.ends(Position::End).await?;
@@ -179,6 +206,13 @@ impl From<KafkaLog> for AnyLog {
 impl From<PostgresLog> for AnyLog {
     fn from(log: PostgresLog) -> Self {
         Self::Postgres(log)
+    }
+}
+
+#[cfg(feature = "memory")]
+impl From<MemoryLog> for AnyLog {
+    fn from(log: MemoryLog) -> Self {
+        Self::Memory(log)
     }
 }
 

@@ -2,16 +2,19 @@
 
 use std::ffi::OsStr;
 use std::future::IntoFuture;
+use std::path::Path;
 
 use procession_core::{BoxFuture, Error, ErrorKind};
 use procession_file::{FileLog, OpenOptions};
 #[cfg(feature = "kafka")]
 use procession_kafka::{KafkaLog, KafkaOptions};
+#[cfg(feature = "memory")]
+use procession_memory::MemoryLog;
 #[cfg(feature = "postgres")]
 use procession_postgres::{PostgresLog, PostgresOptions};
 
 use super::AnyLog;
-use crate::location::Location;
+use crate::location::{Location, memory_name};
 
 /// The options of [`AnyLog::open`]. Await it to open the log.
 #[derive(Debug)]
@@ -29,6 +32,8 @@ enum Target {
     Kafka(Box<KafkaOptions>),
     #[cfg(feature = "postgres")]
     Postgres(Box<PostgresOptions>),
+    #[cfg(feature = "memory")]
+    Memory(String),
 }
 
 impl AnyLog {
@@ -39,6 +44,7 @@ impl AnyLog {
     /// | `data/orders`, `file:data/orders`, `file:///var/lib/orders` | A file log, which is created if its parent folder exists. The path is not percent-decoded |
     /// | `kafka://host1:9092,host2:9092/orders` | An existing topic. Needs the feature `kafka` |
     /// | `postgres://user:password@host/database?log=orders` | A log in PostgreSQL, which is created if it is missing. Needs the feature `postgres` |
+    /// | `memory:orders` | A new, empty log in memory, for tests. Needs the feature `memory` |
     ///
     /// Options for other backends are ignored, so a program can set those of all:
     ///
@@ -114,12 +120,18 @@ impl IntoFuture for AnyLogOptions {
                 Target::Kafka(options) => (*options).await.map(AnyLog::Kafka),
                 #[cfg(feature = "postgres")]
                 Target::Postgres(options) => (*options).await.map(AnyLog::Postgres),
+                #[cfg(feature = "memory")]
+                Target::Memory(name) => MemoryLog::builder().name(name).build().map(AnyLog::Memory),
             }
         })
     }
 }
 
 fn parse(location: &OsStr) -> Result<Target, Error> {
+    // An existing folder of that name is refused below, so that its records are not passed over.
+    if let Some(name) = memory_name(location).filter(|_| !Path::new(location).exists()) {
+        return parse_memory(name);
+    }
     match Location::parse(location).map_err(|hint| error(ErrorKind::Config, hint))? {
         Location::File(path) => Ok(Target::File(Box::new(FileLog::open(path)))),
         #[cfg(feature = "kafka")]
@@ -141,12 +153,27 @@ fn parse(location: &OsStr) -> Result<Target, Error> {
     }
 }
 
+#[cfg(feature = "memory")]
+fn parse_memory(name: &str) -> Result<Target, Error> {
+    match name.trim_start_matches('/') {
+        "" => Err(error(ErrorKind::Config, "expected memory:NAME")),
+        name => Ok(Target::Memory(name.to_owned())),
+    }
+}
+
+#[cfg(not(feature = "memory"))]
+fn parse_memory(_: &str) -> Result<Target, Error> {
+    let hint = "this build has no memory log; build procession with `--features memory`";
+    Err(error(ErrorKind::Unsupported, hint))
+}
+
 fn error(kind: ErrorKind, hint: &'static str) -> Error {
     Error::new(kind, "open a log").with_hint(hint)
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::TryStreamExt;
     use futures::executor::block_on;
     use procession_core::{BoxError, Log, Record, SeekTo};
 
@@ -196,6 +223,46 @@ mod tests {
     fn the_lag_of_a_file_log_follows_commits_and_seeks() {
         let folder = tempfile::tempdir().unwrap();
         check_lag(&open(AnyLog::open(folder.path().join("orders"))).unwrap());
+    }
+
+    #[test]
+    fn a_sibling_is_in_the_same_parent_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = open(AnyLog::open(folder.path().join("orders"))).unwrap();
+        check_sibling(&log, "totals");
+        assert!(folder.path().join("totals/meta").exists());
+        for path in ["", ".", "..", "a/b", "../a", "a/", "/a"] {
+            assert_eq!(
+                block_on(log.sibling(path)).unwrap_err().kind(),
+                ErrorKind::Config,
+                "{path}"
+            );
+        }
+    }
+
+    #[cfg(feature = "memory")]
+    #[test]
+    fn a_memory_url_opens_a_new_log_and_no_folder() {
+        let log = open(AnyLog::open("memory:orders")).unwrap();
+        assert!(matches!(log, AnyLog::Memory(_)) && !Path::new("memory:orders").exists());
+        assert_ne!(open(AnyLog::open("memory:orders")).unwrap().info().uuid, log.info().uuid);
+        check_lag(&log);
+        check_sibling(&log, "totals");
+    }
+
+    #[cfg(not(feature = "memory"))]
+    #[test]
+    fn a_build_without_the_memory_log_creates_no_folder_for_its_url() {
+        assert_eq!(open(AnyLog::open("memory:x")).unwrap_err().kind(), ErrorKind::Unsupported);
+    }
+
+    fn check_sibling(log: &AnyLog, name: &str) {
+        let first = block_on(log.sibling(name)).unwrap();
+        block_on(first.producer().send(Record::new("a", "7"))).unwrap();
+        let second = block_on(log.sibling(name)).unwrap();
+        let records: Vec<_> = block_on(second.records().try_collect()).unwrap();
+        assert_eq!(Vec::from_iter(records.iter().map(|stored| stored.payload())), [b"7"]);
+        assert_ne!(second.info().uuid, log.info().uuid);
     }
 
     #[cfg(feature = "kafka")]

@@ -114,3 +114,24 @@ fn an_ordering_key_that_a_growth_splits_runs_by_timestamp_and_stops_at_a_tie() {
         assert_eq!(site.reordered(), [""; 0]);
     }
 }
+
+#[test]
+fn a_stream_of_the_topic_keeps_the_order_of_moved_keys() {
+    let site = grown_while_stopped(Partitioner::Custom, |it| it);
+    site.forget_effects();
+    let records = futures::executor::block_on_stream(procession::Records::new(site.topic.client()));
+    records.for_each(|stored| site.apply(&Turn::from(stored.unwrap().record)));
+    site.assert_in_order();
+}
+
+#[test]
+fn a_consumer_that_restores_state_stops_before_a_moved_key_runs() {
+    let restoring =
+        |builder: ConsumerBuilder| builder.on_claim(|_| async { Ok::<_, procession::Error>(()) });
+    let site = grown_while_stopped(Partitioner::Java, restoring);
+    let unfinished = site.unfinished();
+    let run = restoring(site.member()).run_local(|turn| site.handle(turn, ms(0)));
+    let error = site.world.block_on(run).unwrap_err();
+    assert!(error.to_string().contains("the state that `on_claim` restores"), "{error}");
+    assert_eq!(site.unfinished(), unfinished);
+}

@@ -10,5 +10,6 @@ mod logs;
 mod support;
 
 mod incidents;
+mod records;
 mod slots;
 mod stream;

@@ -24,3 +24,4 @@ mod pooler;
 mod real_threads;
 mod sessions;
 mod several_logs;
+mod state;

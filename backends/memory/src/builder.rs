@@ -11,7 +11,7 @@ use procession_core::{
     Durability, Error, ErrorKind, LogInfo, LogUuid, Router, RoutingEpoch, SipRouter,
 };
 
-use crate::log::{Clock, MemoryLog};
+use crate::log::{Clock, MemoryLog, Shared};
 
 /// Configures and creates a [`MemoryLog`].
 ///
@@ -105,6 +105,10 @@ impl MemoryLogBuilder {
     /// # Errors
     /// [`ErrorKind::Config`] if `partitions` is zero.
     pub fn build(self) -> Result<MemoryLog, Error> {
+        self.build_shared().map(MemoryLog::open)
+    }
+
+    pub(crate) fn build_shared(self) -> Result<Shared, Error> {
         let partitions = NonZeroU32::new(self.partitions).ok_or_else(|| {
             Error::new(ErrorKind::Config, format!("build memory log \"{}\"", self.name))
                 .with_hint("a log needs at least one partition; set `partitions` to 1 or more")
@@ -121,7 +125,7 @@ impl MemoryLogBuilder {
             absorbs: false,
             record_bytes_max: self.record_bytes_max,
         };
-        Ok(MemoryLog::open(info, self.capacity_bytes, self.clock))
+        Ok(Shared::new(info, self.capacity_bytes, self.clock))
     }
 }
 

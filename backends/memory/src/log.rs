@@ -1,6 +1,8 @@
 //! The log.
 
 mod production;
+mod siblings;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
@@ -16,10 +18,12 @@ use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey,
     LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OffsetStore, OneOrMany, Outcome,
-    Partition, PartitionId, Position, Producer, Receipt, Record, Resize, RoutingEpoch, Sequence,
-    Stored, SubscriptionOffsets, Timestamp, Version, Want,
+    Partition, PartitionId, Position, Producer, Receipt, Record, Records, Resize, RoutingEpoch,
+    Sequence, Stored, SubscriptionOffsets, Timestamp, Version, Want,
 };
 
+use self::siblings::Siblings;
+use self::transactions::Transactions;
 use crate::store::MemoryStore;
 use crate::waiters::Waiters;
 
@@ -43,9 +47,9 @@ const RESIZE_MAX: u32 = 1 << 16;
 /// [`ErrorKind::Unsupported`] if it asks for a higher durability or has a
 /// [`Stamp`](procession_core::Stamp), because this log does not deduplicate sends.
 #[derive(Clone)]
-pub struct MemoryLog(Arc<Shared>);
+pub struct MemoryLog(Arc<Shared>, Arc<Siblings>);
 
-struct Shared {
+pub(crate) struct Shared {
     /// As of the creation. The state has the current partition count and routing epoch.
     info: Arc<LogInfo>,
     /// Until this is set, `info` needs no lock.
@@ -55,8 +59,6 @@ struct Shared {
     state: Mutex<State>,
     store: MemoryStore,
     membership: LocalMembership,
-    /// The logs that `subscribe_for_production` has created, by name.
-    own_logs: Mutex<HashMap<String, MemoryLog>>,
 }
 
 struct State {
@@ -93,8 +95,8 @@ struct PartitionState {
 /// The capacity that a record uses in addition to its bytes.
 const RECORD_COST_BYTES: u64 = 128;
 
-impl MemoryLog {
-    pub(crate) fn open(info: LogInfo, capacity_bytes: u64, clock: Clock) -> Self {
+impl Shared {
+    pub(crate) fn new(info: LogInfo, capacity_bytes: u64, clock: Clock) -> Self {
         let info = Arc::new(info);
         let state = State {
             info: Arc::clone(&info),
@@ -109,7 +111,7 @@ impl MemoryLog {
             waiters: Waiters::default(),
         };
         let state = Mutex::new(state);
-        Self(Arc::new(Shared {
+        Self {
             info,
             is_resized: AtomicBool::new(false),
             capacity_bytes,
@@ -117,8 +119,14 @@ impl MemoryLog {
             state,
             store: MemoryStore::new(),
             membership: LocalMembership::new(),
-            own_logs: Mutex::default(),
-        }))
+        }
+    }
+}
+
+impl MemoryLog {
+    pub(crate) fn open(shared: Shared) -> Self {
+        let shared = Arc::new(shared);
+        Self(Arc::clone(&shared), Arc::new(Siblings::of(shared)))
     }
 
     /// A producer with the default settings. Use [`Producer::builder`] to change them.
@@ -127,12 +135,24 @@ impl MemoryLog {
         Producer::new(self.clone())
     }
 
+    /// Reads all records as a stream, without a subscription.
+    pub fn records(&self) -> Records {
+        Records::new(self.clone())
+    }
+
     /// A consumer of the subscription `name`.
     ///
     /// Progress is kept in this log's [`store`](Self::store), so a later run resumes from the last
     /// commit. Consumers of one subscription that run at the same time share the partitions.
+    /// [`exactly_once`](ConsumerBuilder::exactly_once) works with outputs in any memory logs.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        let store = self.store();
+        let builder = builder.transactions(move |logs| Transactions::open(store, logs));
+        let builder = builder.shares_store(|first, added| {
+            let logs = Self::of(first).zip(Self::of(added));
+            logs.is_some_and(|(first, added)| first.0.store.is_same(&added.0.store))
+        });
         builder.membership(self.membership()).own_stores(|log| {
             let log: &Self = log.downcast_ref()?;
             let membership = log.membership();
@@ -191,6 +211,10 @@ impl MemoryLog {
             }
         }
         Ok(())
+    }
+
+    fn of(log: &dyn Log) -> Option<&Self> {
+        log.as_any()?.downcast_ref()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

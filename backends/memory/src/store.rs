@@ -30,6 +30,34 @@ impl MemoryStore {
         Self::default()
     }
 
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Calls `write` if the commit has the current epoch, and stores the progress if that is done. No claim comes between.
+    pub(crate) fn commit_after(
+        &self,
+        Commit { key, epoch, progress }: &Commit<'_>,
+        write: impl FnOnce() -> Committed,
+    ) -> Committed {
+        match self.lock().get_mut(key) {
+            Some(entry) if entry.progress.is_some() && *epoch < entry.epoch => {
+                Committed::Fenced(entry.epoch)
+            }
+            Some(entry) if entry.progress.is_some() && *epoch == entry.epoch => {
+                let written = write();
+                if matches!(written, Committed::Done) {
+                    entry.progress = Some(progress.to_bytes());
+                }
+                written
+            }
+            _ => Committed::Unknown(
+                Error::new(ErrorKind::NotFound, format!("commit {key}"))
+                    .with_hint(format!("epoch {epoch} was never claimed, or was forgotten")),
+            ),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
         // The map stays consistent even if a holder of the lock panics.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -58,21 +86,7 @@ impl OffsetStore for MemoryStore {
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let mut entries = self.lock();
-        let answer = |Commit { key, epoch, progress }: &Commit<'_>| match entries.get_mut(key) {
-            Some(entry) if entry.progress.is_some() && *epoch < entry.epoch => {
-                Committed::Fenced(entry.epoch)
-            }
-            Some(entry) if entry.progress.is_some() && *epoch == entry.epoch => {
-                entry.progress = Some(progress.to_bytes());
-                Committed::Done
-            }
-            _ => Committed::Unknown(
-                Error::new(ErrorKind::NotFound, format!("commit {key}"))
-                    .with_hint(format!("epoch {epoch} was never claimed, or was forgotten")),
-            ),
-        };
-        Ok(batch.iter().map(answer).collect())
+        Ok(batch.iter().map(|commit| self.commit_after(commit, || Committed::Done)).collect())
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
     ClaimHistory, ConsumerBuilder, ControlStore, Error, ErrorKind, Key, Leaseholder, Log, LogId,
-    MemberStatus, OffsetStore, PartitionId, Position, Producer, Record, SubscriptionOffsets,
-    TransactionalStore,
+    MemberStatus, OffsetStore, PartitionId, Position, Producer, Record, Records,
+    SubscriptionOffsets, TransactionalStore,
 };
 use sqlx::PgConnection;
 
@@ -109,6 +109,23 @@ impl PostgresLog {
     #[must_use]
     pub fn producer(&self) -> Producer {
         Producer::new(self.clone())
+    }
+
+    /// Reads all records as a stream, without a subscription.
+    pub fn records(&self) -> Records {
+        Records::new(self.clone())
+    }
+
+    /// Opens the log `name` on this log's pool and in its schema, with the same lease. A missing one is created with
+    /// default settings.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the log may have been created. The call can be repeated.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open).
+    pub async fn sibling(&self, name: &str) -> Result<Self, Error> {
+        self.open_beside(name, |options| options.lease(self.handle.lease)).await
     }
 
     /// Starts building a consumer for the subscription `name`. Consumers of one subscription share its partitions, on

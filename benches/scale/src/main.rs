@@ -15,6 +15,7 @@ mod resources;
 mod runner;
 mod site;
 mod status;
+mod stream;
 mod table;
 mod topic;
 
@@ -59,6 +60,8 @@ enum Command {
     HotKey(isolation::hot_key::Args),
     /// Time a status snapshot of a consumer that holds many groups
     Status(status::Args),
+    /// Compare a stream of a Kafka topic with a bare rdkafka loop
+    Stream(stream::Args),
     /// Count the instructions per record of appends and consumers, and check their limits; needs valgrind
     Instructions(instructions::Args),
 }
@@ -69,6 +72,7 @@ fn main() -> Result<()> {
         Some(Command::Isolation(args)) => return isolation::run(args),
         Some(Command::HotKey(args)) => return isolation::hot_key::run(args),
         Some(Command::Status(args)) => return status::run(args),
+        Some(Command::Stream(args)) => return stream::run(args),
         Some(Command::Instructions(args)) => return instructions::run(args),
         None => {}
     }

@@ -49,6 +49,10 @@ impl Environment {
         self.brokers.is_some()
     }
 
+    pub(crate) fn brokers(&self) -> Result<String> {
+        self.brokers.clone().context("no Kafka broker; set `PROCESSION_KAFKA` or `--brokers`")
+    }
+
     pub(crate) fn limits(&self) -> Limits {
         Limits { seconds: self.seconds_max.into(), rss_mib: self.rss_mib_max.into() }
     }
@@ -71,8 +75,7 @@ impl Environment {
         park_partitions: Option<u32>,
         payload_bytes: usize,
     ) -> Result<Site> {
-        let brokers = self.brokers.clone();
-        let brokers = brokers.context("no Kafka broker; set `PROCESSION_KAFKA` or `--brokers`")?;
+        let brokers = self.brokers()?;
         let name = format!("procession-scale-{}", UNIX_EPOCH.elapsed()?.as_micros());
         let create = |name, partitions| Topic::create(&brokers, name, partitions, payload_bytes);
         let park =

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -58,15 +57,18 @@ pub struct Json<T> {
     version: u32,
     upgrades: BTreeMap<u32, Arc<Upgrade>>,
     waits_for_newer: bool,
-    value: PhantomData<fn() -> T>,
+    /// `None` if `T` need not implement `Serialize`.
+    encode: Option<Encode<T>>,
 }
+
+type Encode<T> = fn(&T) -> serde_json::Result<Vec<u8>>;
 
 /// Converts a JSON text to the next schema version.
 type Upgrade = dyn Fn(&str) -> Result<String, BoxError> + Send + Sync;
 
-impl<T> Json<T> {
+impl<T: Serialize> Json<T> {
     /// Creates a codec for schema version 1, which is also the version of records without the
-    /// header.
+    /// header. For a type without `Serialize`, use [`read_only`](Self::read_only).
     #[must_use]
     pub const fn new() -> Self {
         Self::version(1)
@@ -76,7 +78,27 @@ impl<T> Json<T> {
     /// [`upgrade`](Self::upgrade); newer versions are rejected.
     #[must_use]
     pub const fn version(version: u32) -> Self {
-        Self { version, upgrades: BTreeMap::new(), waits_for_newer: false, value: PhantomData }
+        let encode: Encode<T> = serde_json::to_vec;
+        Self { version, upgrades: BTreeMap::new(), waits_for_newer: false, encode: Some(encode) }
+    }
+}
+
+impl<T> Json<T> {
+    /// Like [`version`](Self::version), for a type that only implements `Deserialize`. Encoding fails. Records without
+    /// the header have version 1.
+    ///
+    /// ```
+    /// # use procession_core::{Json, Record};
+    /// #[derive(serde::Deserialize)]
+    /// struct Deposit { cents: u64 }
+    ///
+    /// let deposit: Deposit = Record::new("account-7", r#"{"cents": 950}"#).decode(&Json::read_only(1))?;
+    /// assert_eq!(deposit.cents, 950);
+    /// # Ok::<_, procession_core::Error>(())
+    /// ```
+    #[must_use]
+    pub const fn read_only(version: u32) -> Self {
+        Self { version, upgrades: BTreeMap::new(), waits_for_newer: false, encode: None }
     }
 
     /// Lets a record with a newer schema version wait for a reader that knows it, instead of failing as
@@ -140,7 +162,7 @@ impl<T> Json<T> {
     }
 }
 
-impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
+impl<T: DeserializeOwned> Codec for Json<T> {
     type Value = T;
 
     fn schema_version(&self) -> u32 {
@@ -152,7 +174,8 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
     }
 
     fn encode(&self, value: &T) -> Result<Option<Bytes>, BoxError> {
-        let json = serde_json::to_vec(value)?;
+        let encode = self.encode.ok_or("the codec is read-only; create it with `Json::version`")?;
+        let json = encode(value)?;
         Ok((json != b"null").then(|| json.into()))
     }
 
@@ -171,7 +194,7 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
     }
 }
 
-impl<T> Default for Json<T> {
+impl<T: Serialize> Default for Json<T> {
     fn default() -> Self {
         Self::new()
     }

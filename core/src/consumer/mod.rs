@@ -31,9 +31,9 @@ pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, ExtensionHandle, 
 pub use api::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use api::{LiveSeek, LiveSkip};
 pub use config::{CircuitBreaker, Policy, Retry, Start};
+pub use report::{ClaimEnd, LeaseStatus, WorkerStatus};
 pub use report::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Summary, Usage, Warning,
 };
-pub use report::{LeaseStatus, WorkerStatus};
 pub use report::{NotMoved, PartitionMove, SeekReport};

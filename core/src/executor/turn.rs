@@ -425,6 +425,22 @@ impl Turn {
         self.emit_of(&records[at..=at], output, record)
     }
 
+    /// The records that this turn and its clones have emitted to `output`, until the turn ends. It is meant for a unit
+    /// test:
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # fn f(shipments: Output) -> Result<(), Failure> {
+    /// let turn = Turn::from(Record::new("order-7", "paid"));
+    /// turn.clone().emit(&shipments, Record::new("order-7", "requested"))?;
+    /// assert_eq!(turn.emitted(&shipments)[0].payload().unwrap(), "requested");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn emitted(&self, output: &Output) -> Vec<Record> {
+        self.emitter.as_ref().map(|emitter| emitter.emitted(output)).unwrap_or_default()
+    }
+
     fn emit_of(&self, sources: &[Stored], output: &Output, record: Record) -> Result<(), Failure> {
         let origin = (self.log, self.partition().partition);
         let emitter = self.emitter.as_ref().ok_or_else(|| not_declared(output));
@@ -445,8 +461,8 @@ impl From<Record> for Turn {
     /// The first attempt at `record`, in partition 0, for a handler's unit test.
     ///
     /// Each such turn has a higher offset than the last, and so its own [`record_id`](Turn::record_id). Clone a turn to
-    /// test a repeat. A record without a timestamp gets the Unix epoch. [`emit`](Turn::emit) fails, because it needs a
-    /// consumer.
+    /// test a repeat. A record without a timestamp gets the Unix epoch. [`emit`](Turn::emit) sends nothing, and
+    /// [`emitted`](Turn::emitted) returns its records.
     ///
     /// ```
     /// # use procession_core::{Record, Turn};
@@ -466,7 +482,9 @@ impl From<Record> for Turn {
         };
         let partition = PartitionId::new(LogId::new(0), Partition::new(0));
         let claim = Claim { partition, epoch: Epoch::FIRST };
-        Self::new(TurnId { index: 0, generation: 0 }, claim, NonZeroU32::MIN, stored.into())
+        let id = TurnId { index: 0, generation: 0 };
+        let emitter = Some(Arc::new(Emitter::without_consumer()));
+        Self { emitter, ..Self::new(id, claim, NonZeroU32::MIN, stored.into()) }
     }
 }
 

@@ -12,7 +12,8 @@ use crate::{Error, ErrorKind};
 /// What all turns of a consumer may emit.
 pub(crate) struct Targets {
     pub(crate) subscription: Arc<str>,
-    /// The declared outputs. [`Emitted::log`] is an index into this list.
+    /// The declared outputs. [`Emitted::log`] is an index into this list. It is empty for a turn without a consumer,
+    /// which may emit to any log.
     pub(crate) logs: Vec<LogUuid>,
     /// The limit for the outputs of one turn.
     pub(crate) bytes_max: u64,
@@ -31,6 +32,7 @@ pub(crate) struct Source {
 pub(crate) struct Buffered {
     pub(crate) emitted: Emitted,
     pub(crate) source: Source,
+    log: LogUuid,
 }
 
 /// Shared by a turn, its clones and the consumer.
@@ -53,6 +55,12 @@ impl Emitter {
         Self { targets, buffer: Mutex::new(Some(buffer)) }
     }
 
+    /// For a turn in a unit test.
+    pub(crate) fn without_consumer() -> Self {
+        let targets = Targets { subscription: "".into(), logs: Vec::new(), bytes_max: u64::MAX };
+        Self::new(Arc::new(targets), Vec::new())
+    }
+
     /// Buffers an output of `sources`: at least one record, from this log and partition.
     pub(crate) fn emit(
         &self,
@@ -64,6 +72,7 @@ impl Emitter {
         let (info, head) = (output.log.info(), &sources[0]);
         let error = |kind| Error::new(kind, format!("emit to log \"{}\"", info.name));
         let log = self.targets.logs.iter().position(|uuid| *uuid == info.uuid);
+        let log = log.or_else(|| self.targets.logs.is_empty().then_some(0));
         let log = log.ok_or_else(|| not_declared(output))?;
         record = with_trace_context(record, sources);
         if record.timestamp().is_none() {
@@ -104,8 +113,16 @@ impl Emitter {
         *bytes += size as u64;
         // A slice of a source record would keep its whole buffer in memory, outside the budget.
         let record = record.detached();
-        outputs.push(Buffered { emitted: Emitted { log, partition, record }, source });
+        let emitted = Emitted { log, partition, record };
+        outputs.push(Buffered { emitted, source, log: info.uuid });
         Ok(())
+    }
+
+    pub(crate) fn emitted(&self, output: &Output) -> Vec<Record> {
+        let log = output.log.info().uuid;
+        let buffer = lock(&self.buffer);
+        let outputs = buffer.iter().flat_map(|buffer| &buffer.outputs);
+        outputs.filter(|output| output.log == log).map(|it| it.emitted.record.clone()).collect()
     }
 
     /// Returns the outputs in the order of the calls, and refuses further ones.

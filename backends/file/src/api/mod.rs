@@ -17,6 +17,7 @@ mod production;
 mod remote;
 #[cfg(unix)]
 mod shared;
+mod sibling;
 pub(crate) mod steps;
 pub(crate) mod store;
 pub(crate) mod store_snapshot;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, ErrorKind, Growth, Log,
-    LogInfo, LogUuid, Offset, Partition, Position, Producer, Resize, Version, Want,
+    LogInfo, LogUuid, Offset, Partition, Position, Producer, Records, Resize, Version, Want,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -155,6 +155,23 @@ impl KafkaLog {
     #[must_use]
     pub fn producer(&self) -> Producer {
         Producer::new(self.clone())
+    }
+
+    /// Reads all records as a stream, without a subscription.
+    pub fn records(&self) -> Records {
+        Records::new(self.clone())
+    }
+
+    /// Connects to the existing topic `name`, with this log's brokers, credentials and other options. It adopts that
+    /// topic's own [partitioner](KafkaOptions::router), unless the property `partitioner` is set.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it creates nothing.
+    ///
+    /// # Errors
+    /// Those of [`connect_blocking`](KafkaOptions::connect_blocking).
+    pub async fn sibling(&self, name: &str) -> Result<Self, Error> {
+        self.options().for_sibling(name.to_owned()).await
     }
 
     pub(super) fn options(&self) -> &KafkaOptions {

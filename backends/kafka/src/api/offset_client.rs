@@ -35,7 +35,7 @@ pub(super) async fn keys_of(
     let (log, subscription): (_, Arc<str>) = (log.clone(), subscription.into());
     let operation = "look up the progress";
     spawn_blocking(operation, move || {
-        let client = OffsetClient::new(log, &subscription, operation)?;
+        let client = OffsetClient::for_reads(log, &subscription, operation)?;
         let mut keys = Vec::new();
         for topic in topics {
             let decode_commits = client.committed(partitions_of(&topic))?;
@@ -92,12 +92,7 @@ pub(super) async fn progress_of(
         let group = &*keys[0].subscription;
         let client = match kept.client.take().filter(|client| client.group == group) {
             Some(client) => client,
-            None => OffsetClient::with(
-                log,
-                group,
-                operation,
-                &[("isolation.level", "read_uncommitted")],
-            )?,
+            None => OffsetClient::for_reads(log, group, operation)?,
         };
         // After a failure the client is dropped: it may only know brokers that are gone.
         let found = client.read_in(&topic, &keys.iter().map(|key| key.partition).collect())?;
@@ -148,7 +143,7 @@ pub(super) async fn committed_at(
     let (log, subscription) = (log.clone(), subscription.to_owned());
     let operation = "look up the progress";
     spawn_blocking(operation, move || {
-        let client = OffsetClient::new(log, &subscription, operation)?;
+        let client = OffsetClient::for_reads(log, &subscription, operation)?;
         let mut list = TopicPartitionList::new();
         for (topic, partition) in partitions {
             list.add_partition(&topic, partition);
@@ -196,8 +191,18 @@ pub(super) struct OffsetClient {
 }
 
 impl OffsetClient {
+    /// Its reads wait for the commits that a transaction has pending, so a write can be based on them.
     pub(super) fn new(log: KafkaLog, group: &str, operation: &'static str) -> Result<Self, Error> {
         Self::with(log, group, operation, &[])
+    }
+
+    /// It reads the last completed commits at once, also while a transaction has newer ones pending.
+    pub(super) fn for_reads(
+        log: KafkaLog,
+        group: &str,
+        operation: &'static str,
+    ) -> Result<Self, Error> {
+        Self::with(log, group, operation, &[("isolation.level", "read_uncommitted")])
     }
 
     fn with(
@@ -278,7 +283,7 @@ impl OffsetClient {
         decode_commits(committed(&found)).map(|metadata| metadata.map_err(refused)).collect()
     }
 
-    /// Fills the list with its commits, once no transaction has one pending.
+    /// Fills the list with its commits.
     pub(super) fn fetch(&self, list: TopicPartitionList) -> Result<TopicPartitionList, Error> {
         let found = match self.consumer.committed_offsets(list.clone(), ACCESS_CHECK_AFTER) {
             Err(cause) if cause.rdkafka_error_code().is_some_and(is_no_response) => {

@@ -1,6 +1,6 @@
 //! [`KafkaStore`]: committed progress, accessed without joining the consumer group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::slice;
 use std::sync::{Arc, Mutex};
@@ -33,7 +33,8 @@ use crate::support::{lock, spawn_blocking};
 ///
 /// # Ordering
 /// Claims and commits are serialized within one process. Brokers do not compare epochs, so
-/// concurrent claims from different processes may get the same epoch.
+/// concurrent claims from different processes may get the same epoch. A change waits for the open transaction of an
+/// `exactly_once` member, and a read returns the progress from before it.
 ///
 /// # Durability
 /// A write succeeds only after the group coordinator has acknowledged it.
@@ -44,9 +45,16 @@ use crate::support::{lock, spawn_blocking};
 #[derive(Clone)]
 pub struct KafkaStore {
     log: KafkaLog,
-    /// Keeps the client between requests, in a store that serves only one subscription.
-    client: Option<Arc<Mutex<Option<OffsetClient>>>>,
+    /// Keeps the clients between requests, in a store that serves only one subscription.
+    client: Option<Arc<Mutex<HashMap<Access, OffsetClient>>>>,
     copies: Arc<OfflineCopies>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Access {
+    /// It does not wait for a member's open transaction.
+    Read,
+    Change,
 }
 
 /// Serializes store operations, because a claim or commit reads and then writes.
@@ -88,9 +96,19 @@ impl KafkaStore {
         matches!(spawn_blocking("check the permissions", ask).await, Ok(Ok(true)))
     }
 
-    /// Runs `request` on a new thread, under [`STORE_LOCK`].
     async fn request<T: Send + 'static>(
         &self,
+        subscription: &str,
+        operation: &'static str,
+        request: impl FnOnce(&OffsetClient) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.request_for(Access::Change, subscription, operation, request).await
+    }
+
+    /// Runs `request` on a new thread, under [`STORE_LOCK`].
+    async fn request_for<T: Send + 'static>(
+        &self,
+        access: Access,
         subscription: &str,
         operation: &'static str,
         request: impl FnOnce(&OffsetClient) -> Result<T, Error> + Send + 'static,
@@ -106,13 +124,14 @@ impl KafkaStore {
                 return Err(Error::new(ErrorKind::Closed, operation));
             }
             let mut kept = lock(&kept);
-            let client = match kept.take() {
-                Some(client) => client.for_operation(operation),
-                None => OffsetClient::new(log, &group, operation)?,
+            let client = match (kept.remove(&access), access) {
+                (Some(client), _) => client.for_operation(operation),
+                (None, Access::Read) => OffsetClient::for_reads(log, &group, operation)?,
+                (None, Access::Change) => OffsetClient::new(log, &group, operation)?,
             };
             // After a failure the client is dropped: it may only know brokers that are gone.
             let response = request(&client)?;
-            *kept = Some(client);
+            kept.insert(access, client);
             Ok(response)
         })
         .await
@@ -123,8 +142,9 @@ impl KafkaStore {
         &self,
         subscription: &str,
     ) -> Result<Vec<Option<Progress>>, Error> {
-        let decode_commits =
-            self.request(subscription, "read progress", OffsetClient::read_all).await?;
+        let decode_commits = self
+            .request_for(Access::Read, subscription, "read progress", OffsetClient::read_all)
+            .await?;
         let mut progress = Vec::new();
         for (partition, DecodedCommit { metadata, .. }) in decode_commits {
             let partition = partition.get() as usize;
@@ -174,7 +194,8 @@ impl KafkaStore {
         let partitions: BTreeSet<_> =
             keys.iter().map(|key| self.partition(key)).collect::<Result<_, _>>()?;
         let read = move |client: &OffsetClient| client.read_in(&client.log.info(), &partitions);
-        let found = self.request(&keys[0].subscription, "read progress", read).await?;
+        let found =
+            self.request_for(Access::Read, &keys[0].subscription, "read progress", read).await?;
         let mut found: BTreeMap<_, _> =
             found.into_iter().map(|(partition, commit)| (partition, commit.metadata)).collect();
         found.retain(|_, metadata| !is_absent(metadata));

@@ -73,7 +73,6 @@ pub struct KafkaOptions {
     pub(crate) protocol: Protocol,
     pub(crate) progress_bytes_max: usize,
     pub(crate) connect_within: Duration,
-    /// The partition count before the topic grew. Not zero once the options are checked.
     pub(crate) park_retention: Option<Duration>,
     /// For a topic that was just created, until when some brokers may not show it.
     pub(crate) shown_by: Option<Instant>,
@@ -265,6 +264,16 @@ impl KafkaOptions {
         options.topic_config.clear();
         // The topic would get the brokers' default retention, which deletes parked records and pauses.
         options.settings.forbid_auto_create();
+        options
+    }
+
+    /// The same connection, for a topic that other producers may write.
+    pub(crate) fn for_sibling(&self, topic: String) -> Self {
+        let mut options = self.for_own_topic(topic);
+        if self.settings.get_reserved("partitioner").is_none() {
+            options.router = Arc::new(Murmur2);
+            options.names_router = false;
+        }
         options
     }
 

@@ -30,6 +30,7 @@ mod production;
 mod proxy;
 mod seeks;
 mod shutdown;
+mod state;
 mod stopped;
 #[path = "../support/mod.rs"]
 mod support;

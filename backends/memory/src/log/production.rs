@@ -1,6 +1,6 @@
 //! The production call, so that a test runs its handler with the settings of the service.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use procession_core::production::{Role, Setup};
 use procession_core::{ConsumerBuilder, Error};
@@ -39,14 +39,6 @@ impl MemoryLog {
     }
 
     fn own_log(&self, role: Role, subscription: &str) -> Self {
-        let create = |name: &String| {
-            let clock = Arc::clone(&self.0.clock);
-            let builder = Self::builder().name(name).partitions(1).clock(move || clock());
-            let builder = builder.record_bytes_max(self.0.info.record_bytes_max);
-            builder.build().expect("it has a partition")
-        };
-        // An insertion cannot leave the map inconsistent.
-        let mut logs = self.0.own_logs.lock().unwrap_or_else(PoisonError::into_inner);
-        logs.entry(role.log_name(subscription)).or_insert_with_key(create).clone()
+        self.open_sibling(&role.log_name(subscription), 1, |_| {})
     }
 }

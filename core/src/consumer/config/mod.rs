@@ -9,6 +9,7 @@ mod resolved;
 mod retry;
 
 pub use breaker::CircuitBreaker;
+pub(super) use hooks::{ClaimsHook, RestoreHook};
 pub(super) use memory::{limit_records, with_overhead};
 pub use options::Start;
 pub(super) use options::{Announce, Options};

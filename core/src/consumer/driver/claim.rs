@@ -19,6 +19,7 @@ use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::expiry;
 use super::growth::KnownPartitions;
 use super::handovers::before_claim;
+use super::restore;
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::config::Start;
 use crate::consumer::engine::Engine;
@@ -209,6 +210,7 @@ pub(super) async fn claim(
             }
             let growth =
                 known.origins.mark_of(&engine, (partition, number), &progress, wanted).await?;
+            restore::before_first_turn(&engine, claim).await;
             return Ok(Accepted { claim, key, progress, end, keys, asked, had_pointer, growth });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";

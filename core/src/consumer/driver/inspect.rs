@@ -194,7 +194,7 @@ async fn search(
         let cause = found.head.as_ref().and_then(|_| state.read_waits_for(&scope));
         (state.group_status(&scope, now), cause.map(|scope| state.group_status(&scope, now)))
     });
-    if status.state != GroupCondition::Idle {
+    if !matches!(status.state, GroupCondition::Idle | GroupCondition::Restoring) {
         // Its record was read during the search.
         return Ok(status);
     }
@@ -204,6 +204,7 @@ async fn search(
     status.due_in = found.head.as_ref().and_then(due_in);
     let cause = cause.filter(|_| status.due_in.is_none());
     status.state = match &found.head {
+        _ if status.state == GroupCondition::Restoring => GroupCondition::Restoring,
         _ if !is_owned => GroupCondition::NotOwned,
         Some(_) if status.due_in.is_some() => GroupCondition::Delayed,
         Some(head) if found.open_transaction.is_some_and(|start| start <= head.offset) => {

@@ -99,6 +99,21 @@ pub(super) async fn report_if_slow<F: Future + Unpin>(
     }
 }
 
+/// The causes that were reported for one request.
+#[derive(Default)]
+pub(super) struct Causes(Vec<String>);
+
+impl Causes {
+    /// Whether to report this one.
+    pub(super) fn is_new(&mut self, cause: &str) -> bool {
+        let is_new = self.0.len() < CAUSES_MAX && self.0.iter().all(|known| known != cause);
+        if is_new {
+            self.0.push(cause.to_owned());
+        }
+        is_new
+    }
+}
+
 /// Repeats a request after transient errors, as long as it is `wanted`. Each cause, or long wait, is reported
 /// once: the first may be transient, and a later one the reason why the request keeps failing.
 pub(super) async fn retry<'a, T>(
@@ -107,10 +122,9 @@ pub(super) async fn retry<'a, T>(
     warning: impl Fn(String) -> Warning,
     request: impl Fn() -> BoxFuture<'a, Result<T, Error>>,
 ) -> Result<T, Error> {
-    let mut reported = Vec::new();
+    let mut causes = Causes::default();
     let mut warn = move |error: String| {
-        if reported.len() < CAUSES_MAX && !reported.contains(&error) {
-            reported.push(error.clone());
+        if causes.is_new(&error) {
             engine.warn(&warning(error));
         }
     };

@@ -6,12 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::Engine;
 use crate::ErrorKind;
 use crate::consumer::attempt::Running;
-use crate::consumer::config::Action;
-use crate::consumer::report::{Warning, WarningFields};
+use crate::consumer::config::{Action, ClaimsHook};
+use crate::consumer::report::{ClaimEnd, Warning, WarningFields};
 use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
 use crate::sync::{Mutex, lock};
-use crate::types::{GroupKey, Offset};
+use crate::types::{Claim, GroupKey, Offset};
 use crate::wording;
 
 /// Hook calls that are not made yet. Each thread that adds one then empties the queue, which bounds it.
@@ -129,27 +129,44 @@ impl Engine {
         text.replacen(&format!("partition {id}"), &named, 1)
     }
 
-    pub(super) fn run_hooks(&self) {
+    /// Returns once every hook call that was queued has been made.
+    pub(crate) fn run_hooks(&self) {
         let _running = lock(&self.hooks.running);
         loop {
             let Some(call) = lock(&self.hooks.calls).pop_front() else { return };
             let hooks = &self.options().hooks;
-            let (hook, claims, event) = match &call {
-                HookCall::Assigned(claims) => (&hooks.assigned, claims, "assigned"),
-                HookCall::Revoked(claims) => (&hooks.revoked, claims, "revoked"),
-            };
-            for claim in claims {
-                tracing::info!(
-                    subscription = &*self.config.subscription,
-                    log = self.config.log_name(claim.partition),
-                    partition = %claim.partition.partition,
-                    epoch = %claim.epoch,
-                    "partition {event}"
-                );
+            match call {
+                HookCall::Assigned(claims) => {
+                    self.report_claims("assigned", &claims, hooks.assigned.as_deref());
+                }
+                HookCall::Revoked(ends) => {
+                    let claims: Vec<_> = ends.iter().map(|(claim, _)| *claim).collect();
+                    self.report_claims("revoked", &claims, hooks.revoked.as_deref());
+                    ends.into_iter().for_each(|(claim, end)| self.report_end(claim, end));
+                }
+                HookCall::Abandoned(claim) => self.report_end(claim, ClaimEnd::Lost),
             }
-            if let Some(hook) = hook {
-                self.call_hook(event, || hook(claims));
-            }
+        }
+    }
+
+    fn report_claims(&self, event: &str, claims: &[Claim], hook: Option<&ClaimsHook>) {
+        for claim in claims {
+            tracing::info!(
+                subscription = &*self.config.subscription,
+                log = self.config.log_name(claim.partition),
+                partition = %claim.partition.partition,
+                epoch = %claim.epoch,
+                "partition {event}"
+            );
+        }
+        if let Some(hook) = hook {
+            self.call_hook(event, || hook(claims));
+        }
+    }
+
+    fn report_end(&self, claim: Claim, end: ClaimEnd) {
+        if let Some(hook) = &self.options().hooks.claim_end {
+            self.call_hook("claim_end", || hook(claim, end));
         }
     }
 

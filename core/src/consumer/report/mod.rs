@@ -1,5 +1,6 @@
 //! The values that a consumer reports.
 
+mod claim_end;
 mod fields;
 mod seek;
 mod status;
@@ -7,6 +8,7 @@ mod summary;
 mod warning;
 mod warning_text;
 
+pub use claim_end::ClaimEnd;
 pub(crate) use fields::WarningFields;
 pub use seek::{NotMoved, PartitionMove, SeekReport};
 pub use status::{

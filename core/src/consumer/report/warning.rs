@@ -490,10 +490,11 @@ pub enum Warning {
         /// The error.
         error: String,
     },
-    /// A partition cannot be claimed because a store, fence or log is unavailable. The claim is
-    /// retried. Each cause is reported once per claim, up to four.
+    /// A partition cannot be claimed because a store, fence or log is unavailable, or
+    /// [`on_claim`](crate::ConsumerBuilder::on_claim) has failed. The claim is retried. Each cause is reported once per
+    /// claim, up to four.
     ///
-    /// Remedy: Restore the store, fence or log that the error names.
+    /// Remedy: Fix what the error names.
     ClaimWaits {
         /// The partition.
         partition: PartitionId,

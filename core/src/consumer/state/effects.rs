@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::consumer::report::Warning;
+use crate::consumer::report::{ClaimEnd, Warning};
 use crate::executor::TurnId;
 use crate::membership::{DrainState, Drained, Seat};
 use crate::signal::Signal;
@@ -34,11 +34,13 @@ pub(crate) struct Effects {
     pub(crate) drain_began: bool,
 }
 
-/// A call of `on_assigned` or `on_revoked`.
+/// A call of the hooks that do not await.
 #[derive(Debug)]
 pub(crate) enum HookCall {
     Assigned(Vec<Claim>),
-    Revoked(Vec<Claim>),
+    Revoked(Vec<(Claim, ClaimEnd)>),
+    /// `on_claim` was called for a claim that this member will not own.
+    Abandoned(Claim),
 }
 
 impl Effects {

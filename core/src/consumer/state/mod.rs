@@ -33,6 +33,7 @@ mod presence;
 mod rates;
 mod record_key_splits;
 mod reloads;
+mod restores;
 mod retries;
 mod rounds;
 mod running;

@@ -181,7 +181,7 @@ impl Outputs {
         let (count, lane) = queue.by_group.entry(group.clone()).or_insert((0, self.next));
         *count += outputs.len() as u64;
         let lane = *lane;
-        for Buffered { emitted, source } in outputs {
+        for Buffered { emitted, source, .. } in outputs {
             let origin =
                 Origin { source, group: group.clone(), lane, is_redriven: turn.is_redrive() };
             self.push(claim.partition, emitted, Some(origin));

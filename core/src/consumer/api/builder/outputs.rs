@@ -53,7 +53,7 @@ impl ConsumerBuilder {
     /// transaction is open while a handler runs.
     ///
     /// The source, output, dead-letter and park logs must be in one Kafka cluster, or in one schema of a PostgreSQL
-    /// database. Every member of the subscription needs this setting.
+    /// database, or all be memory logs. Every member of the subscription needs this setting.
     ///
     /// [`build`](Self::build) refuses other logs, a custom [`store`](Self::store) or [`executor`](Self::executor), and a
     /// consumer without outputs. Where another consumer would report
@@ -143,7 +143,7 @@ impl ConsumerBuilder {
         else {
             return Err(self.options.refusal(
                 &self.subscription.name,
-                "`exactly_once` requires a consumer from `subscribe` of a Kafka or PostgreSQL log, with that log's \
+                "`exactly_once` requires a consumer from `subscribe` of a Kafka, PostgreSQL or memory log, with that log's \
                  own store; elsewhere, omit it and drop repeated outputs with an inbox",
             ));
         };

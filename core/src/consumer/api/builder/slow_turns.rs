@@ -22,7 +22,7 @@ impl ConsumerBuilder {
         self.subscription.handoff_within = options.handoff_within;
 
         // A hook for claims may drop state that the running turns use.
-        let has_hook = options.hooks.assigned.is_some() || options.hooks.revoked.is_some();
+        let has_hook = options.hooks.follow_claims();
         self.options.hand_over_after = match self.options.hand_over_after {
             Some(Duration::MAX) => None,
             Some(after) => match self.handover_refusal(after) {

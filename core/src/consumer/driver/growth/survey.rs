@@ -69,6 +69,15 @@ pub(in crate::consumer::driver) fn look_up_moved(
     let above_cut = &chunk.records[chunk.records.partition_point(|stored| stored.offset < cut)..];
     let records = surveyed(engine, above_cut);
     let first = records.first()?.stored.offset;
+    // The survey forgets finished records, so it cannot tell whether a key has run elsewhere since the restore.
+    if engine.options().hooks.restore.is_some() {
+        engine.fail(engine.config.error(ErrorKind::Config).in_partition(id).with_hint(
+            "the topic has gained partitions, and a key that has moved would miss the state that `on_claim` restores; \
+             nothing was skipped; if all records from before the growth are finished, set `allow_split_groups` and \
+             restart; otherwise follow \"Adding partitions\" in the guide \"State per key\"",
+        ));
+        return Some(first);
+    }
     let answer = match lock(&engine.surveys).get(&id.log) {
         Some((of, survey)) if *of == generation => survey.look_up(id.partition, records, given_up),
         _ => return Some(first),

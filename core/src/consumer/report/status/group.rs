@@ -202,6 +202,10 @@ pub enum GroupCondition {
     ///
     /// Remedy: None. `due_in` has the time that is left. To let such turns finish, raise `drain_within`.
     Cancelled,
+    /// Its partition waits for [`on_claim`](crate::ConsumerBuilder::on_claim).
+    ///
+    /// Remedy: None. If the hook fails, `last_error` has the cause.
+    Restoring,
 }
 
 impl GroupStatus {
@@ -284,6 +288,7 @@ impl fmt::Display for GroupCondition {
             Self::SharingCall => "sharing a call with other keys",
             Self::HandedOver => "still running after a handoff",
             Self::Cancelled => "waiting after an earlier owner cancelled its turn",
+            Self::Restoring => "waiting for the state of its partition",
             Self::BackingOff => "backing off",
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",

@@ -46,8 +46,19 @@ pub enum HealthProblem {
     Joining,
     /// It has partitions, and none of them has been claimed yet.
     ///
-    /// Remedy: If it lasts, look for the warning `ClaimWaits`.
+    /// Remedy: If it lasts, and they are not restoring, look for the warning `ClaimWaits`.
     Claiming,
+    /// Some of its partitions wait for [`on_claim`](crate::ConsumerBuilder::on_claim). The consumer stays ready if it
+    /// has others.
+    ///
+    /// Remedy: None, unless there is an `error`. A hook that reads a Kafka topic also waits for open transactions.
+    #[non_exhaustive]
+    Restoring {
+        /// How many partitions of this member wait.
+        partitions: usize,
+        /// Why a call of the hook has failed, if one is being retried.
+        error: Option<String>,
+    },
     /// It has lost contact with the coordinator. On Kafka, a rebalance that waits for another member's slow turn looks
     /// the same.
     ///
@@ -144,6 +155,7 @@ impl HealthProblem {
             self,
             Self::PartitionsBlocked { .. }
                 | Self::CrashGuard { .. }
+                | Self::Restoring { .. }
                 | Self::Stalled { .. }
                 | Self::TurnsFailing { .. }
                 | Self::ForeignMember
@@ -170,6 +182,10 @@ impl fmt::Display for HealthProblem {
             }
             Self::CrashGuard { partitions } => {
                 return write!(f, "crash-loop detection slows {partitions} of its partitions");
+            }
+            Self::Restoring { partitions, error } => {
+                write!(f, "restoring the state of {partitions} of its partitions")?;
+                return error.as_ref().map_or(Ok(()), |error| write!(f, ", retrying: {error}"));
             }
             Self::TurnsFailing { records } => {
                 return write!(f, "every turn fails: the last {records} records have failed");

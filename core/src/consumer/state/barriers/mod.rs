@@ -7,6 +7,7 @@
 
 mod earlier;
 mod moved;
+mod restored;
 mod splits;
 mod table;
 mod view;
@@ -20,6 +21,7 @@ pub(crate) use view::{Obstacle, View, Wait};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use self::restored::Restored;
 use self::table::Table;
 use crate::dead_letter::Group;
 use crate::executor::{Scope, Turn};
@@ -51,6 +53,8 @@ pub(crate) struct Barriers {
     removals: SortedMap<PartitionId, u64>,
     /// The newest routing epoch that a queued record has had.
     routing: SortedMap<LogId, RoutingEpoch>,
+    /// Empty unless the consumer has `on_claim`.
+    restored: SortedMap<PartitionId, Restored>,
     /// The view of a partition that has not been read.
     unknown: View,
 }
@@ -367,11 +371,17 @@ impl Barriers {
         if let Some(claimed) = self.claims.get_mut(&claim.partition).filter(|it| it.claim == claim)
         {
             claimed.table.finished(next);
+            if let Some(restored) = self.restored.get_mut(&claim.partition) {
+                restored.table.finished(next);
+            }
             claimed.to_park = claimed.to_park.split_off(&next);
         }
     }
 
     pub(super) fn release(&mut self, partition: PartitionId) {
+        if !self.restored.get_mut(&partition).is_none_or(Restored::release) {
+            self.restored.remove(&partition);
+        }
         let Some(Claimed { waiting, .. }) = self.claims.remove(&partition) else { return };
         waiting.values().for_each(|it| leave(&mut self.sources, partition, it.wait));
         if self.claims.keys().all(|id| id.log != partition.log) {

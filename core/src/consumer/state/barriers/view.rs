@@ -11,7 +11,7 @@ const ANYWHERE: Predecessor = Predecessor::Below(Offset::new(u64::MAX));
 
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
     progress: Progress,
     isolated: Option<IsolatedProgress>,

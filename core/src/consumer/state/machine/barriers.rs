@@ -57,9 +57,13 @@ impl State {
 
     /// Call this before the records are admitted.
     pub(crate) fn add_barriers(&mut self, claim: Claim, barriers: Vec<(Barrier, Applies)>) {
-        if self.assignment.owns(claim) {
-            self.barriers.add(claim, barriers);
+        if !self.assignment.owns(claim) {
+            return;
         }
+        if self.restores_state() {
+            self.barriers.add_unrestored(claim.partition, &barriers);
+        }
+        self.barriers.add(claim, barriers);
     }
 
     /// Returns the part of the turn that is in front of any barrier.
@@ -85,16 +89,17 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        match self.barriers.first_wait(&turn, is_diverted) {
-            None => Some(turn),
+        let turn = match self.barriers.first_wait(&turn, is_diverted) {
+            None => turn,
             Some((0, wait)) => {
                 effects.wake_driver |= self.barriers.add_waiter(&turn, wait, now);
                 self.update_holds(&[turn.scope()]);
                 self.return_turn(&turn, now, effects);
-                None
+                return None;
             }
-            Some((index, _)) => Some(turn.into_first(index)),
-        }
+            Some((index, _)) => turn.into_first(index),
+        };
+        if is_diverted { Some(turn) } else { self.pass_restored(turn, now, effects) }
     }
 
     /// Applies what was read about a partition that groups wait for. Returns whether it has changed.
@@ -106,7 +111,10 @@ impl State {
         effects: &mut Effects,
     ) -> bool {
         let mut released = self.barriers.set_view(source, view, now);
-        for (scope, offset, holder) in self.barriers.take_to_park(source) {
+        // A redrive of such a record would not see the state that its predecessors leave.
+        let to_park =
+            if self.restores_state() { Vec::new() } else { self.barriers.take_to_park(source) };
+        for (scope, offset, holder) in to_park {
             self.dead_letters.follow(&scope, offset, holder, source.partition);
             released.get_or_insert_default().push((scope, offset));
         }

@@ -28,6 +28,13 @@ impl State {
             return false;
         }
         if let Some(moved) = self.dead_letters.moved(turn) {
+            if self.restores_state() {
+                let why = "not redriven: a resize has moved its key, and with it the state of `on_claim`; send it \
+                           again and discard it";
+                let ended = self.fail_unstarted(turn, 0, Failure::permanent(why), now);
+                self.end_turn(ended, now, effects);
+                return true;
+            }
             let log = turn.partition().log;
             let others: Vec<_> =
                 moved.partitions.into_iter().map(|it| PartitionId::new(log, it)).collect();

@@ -68,8 +68,20 @@ impl State {
                         dead letters; seek to the earliest or the latest offset, which restores them";
             self.fail(error.with_hint(hint), effects);
         }
-        let claims_again = self.seek_obstacle(id).is_none();
         // A draining partition admits nothing, so its progress stays below these records.
+        self.drain_and_claim_again(id, offset, now, effects);
+        false
+    }
+
+    /// Ends the claim of a partition because of its record at `offset`. It is claimed again unless it is being taken away.
+    pub(super) fn drain_and_claim_again(
+        &mut self,
+        id: PartitionId,
+        offset: Offset,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let claims_again = self.seek_obstacle(id).is_none();
         if !self.assignment.is_draining(id) {
             self.start_drain(&[id], now, effects);
         }
@@ -80,7 +92,6 @@ impl State {
             self.seeks.start_drain(id);
             effects.wake_driver = true;
         }
-        false
     }
 
     fn seek_obstacle(&self, id: PartitionId) -> Option<NotMoved> {

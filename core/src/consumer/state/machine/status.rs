@@ -69,7 +69,7 @@ impl State {
             (HealthProblem::ShuttingDown, self.lifecycle.stop_reason().is_some()),
         ];
         let problems = problems.into_iter().filter_map(|(it, applies)| applies.then_some(it));
-        let mut health = Health::of(problems.collect());
+        let mut health = Health::of(problems.chain(self.restore_problem()).collect());
         // A member that is not ready has a better explanation.
         let cause = if health.ready { self.stall_cause(now) } else { None };
         let cause = cause.or_else(|| self.dependency.describe_cancellation());
@@ -164,6 +164,7 @@ impl State {
                 .into_iter()
                 .chain(self.describe_lost_session())
                 .chain(self.describe_growths())
+                .chain(self.describe_restores(now.0))
                 .chain(self.dependency.slowdowns(TOP_GROUPS, now.0))
                 .collect(),
             counters: self.summary(),
@@ -285,6 +286,7 @@ impl State {
             status.isolated = explain.cursor.is_some();
         }
         self.add_handover(&mut status, now);
+        self.add_restore(&mut status, now);
         let letters = self.dead_letters.letters_of(scope);
         if status.head.is_some() || letters.as_ref().is_some_and(|it| it.is_redriving) {
             let slowdown = |tenant| self.dependency.slowdown(tenant, now);
