@@ -22,6 +22,9 @@ mod manual {
     #[doc = include_str!("../docs/outputs.md")]
     struct Outputs;
 
+    #[doc = include_str!("../docs/state.md")]
+    struct State;
+
     #[doc = include_str!("../docs/inbox.md")]
     struct Inbox;
 
