@@ -10,7 +10,7 @@ use futures::executor::block_on;
 use futures::future::try_join_all;
 use procession::KafkaLog;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use crate::meter::{Measurement, Meter};
 use crate::records::{Keys, Records};

@@ -1,6 +1,6 @@
 //! Collects the records of one read within its budgets. No I/O.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use procession_core::{Budget, Chunk, Offset, Partition, Stored, Want};
 
@@ -9,7 +9,7 @@ use procession_core::{Budget, Chunk, Offset, Partition, Stored, Want};
 pub(super) struct ReadBatch {
     rows: Vec<Row>,
     /// The rows that take more records, by partition.
-    open: HashMap<Partition, usize>,
+    open: BTreeMap<Partition, usize>,
     /// The budget of the whole read, and what is left of it.
     max: Budget,
     left: Budget,

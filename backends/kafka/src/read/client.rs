@@ -8,6 +8,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::reach::Reach;
+use super::shares::Shares;
 use crate::cluster::sleep_before_retry;
 use crate::config::{Config, KafkaOptions};
 use crate::native::{Consumer, Event, Queue};
@@ -27,10 +28,17 @@ pub(super) struct Client {
 
 impl Client {
     /// `wait` is how long the broker may hold a fetch while it has no records.
-    pub(super) fn new(options: &KafkaOptions, wait: Duration, reach: Reach) -> Result<Self, Error> {
+    pub(super) fn new(
+        options: &KafkaOptions,
+        wait: Duration,
+        reach: Reach,
+        shares: &Shares,
+    ) -> Result<Self, Error> {
         let topic = options.topic.clone();
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
-        let mut config = config(options, wait, reach.properties());
+        let share = shares.bytes().to_string();
+        let defaults = [&[("max.partition.fetch.bytes", &*share)], reach.properties()].concat();
+        let mut config = config(options, wait, &defaults);
         if reach == Reach::OneBatch {
             // Override the user's fetch sizes, which are tuned for the throughput of the group's consumer.
             for (name, value) in reach.properties() {
@@ -100,7 +108,8 @@ impl Client {
     }
 
     pub(super) fn poll(&self, timeout: Duration) -> Option<Event> {
-        self.queue.poll(timeout)
+        // Polling with a timeout reads the clock.
+        self.queue.poll(Duration::ZERO).or_else(|| self.queue.poll(timeout))
     }
 
     /// Fails if authentication does. librdkafka would only keep reconnecting.

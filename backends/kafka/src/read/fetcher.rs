@@ -14,9 +14,10 @@ use super::client::{Client, SHORT_WAIT};
 use super::end_offsets::EndOffsets;
 use super::reach::{Reach, Streaks};
 use super::read_ahead::{Positions, ReadAhead};
+use super::shares::Shares;
 use crate::config::KafkaOptions;
 use crate::native::{EventKind, Message};
-use crate::support::buffers::join;
+use crate::support::buffers::BufferPool;
 use crate::support::errors::{error, kind_of};
 use crate::support::{partition_id, time_left};
 
@@ -30,6 +31,9 @@ const LONGER_WAITS: [Duration; 2] = [Duration::from_millis(500), Duration::from_
 /// A longer wait is tried after this time and two fetches.
 const WAIT_LONGER_AFTER: Duration = Duration::from_secs(1);
 
+/// The most memory that records share, and that a few long-lived ones can therefore pin.
+const SHARED_BYTES_MAX: usize = 16 << 20;
+
 /// A want, and the known end of its partition, which is above it.
 type Bounded = (Want, Offset);
 
@@ -40,7 +44,9 @@ pub(super) struct Fetcher {
     /// The idle client with the other [`Reach`], kept for the next switch. It has no assignment.
     spare: Option<Client>,
     streaks: Streaks,
+    shares: Shares,
     ahead: ReadAhead,
+    buffers: BufferPool,
     options: KafkaOptions,
     /// The fetch wait of `client`.
     wait: Duration,
@@ -48,13 +54,16 @@ pub(super) struct Fetcher {
 
 impl Fetcher {
     pub(super) fn new(options: &KafkaOptions) -> Result<Self, Error> {
-        let client = Client::new(options, SHORT_WAIT, Reach::Ahead)?;
+        let shares = Shares::default();
+        let client = Client::new(options, SHORT_WAIT, Reach::Ahead, &shares)?;
         Ok(Self {
             client,
             reach: Reach::Ahead,
             spare: None,
             streaks: Streaks::default(),
+            shares,
             ahead: ReadAhead::default(),
+            buffers: BufferPool::new(SHARED_BYTES_MAX),
             options: options.clone(),
             wait: SHORT_WAIT,
         })
@@ -77,7 +86,7 @@ impl Fetcher {
             let ended = self.ahead.fetched().filter(is_at_end).map(|(partition, _)| partition);
             let ended: Vec<_> = ended.collect();
             if self.wait > SHORT_WAIT && !ended.is_empty() {
-                self.set_wait(SHORT_WAIT)?;
+                self.replace_client(SHORT_WAIT)?;
             }
             self.stop(ended)?;
             if self.reach == Reach::OneBatch {
@@ -134,6 +143,9 @@ impl Fetcher {
         let positions: Positions = wants.iter().map(|(it, _)| (it.partition, it.from)).collect();
         let now = Instant::now();
         self.leave(&positions, now)?;
+        if self.shares.adjust(wants, now) {
+            self.replace_client(self.wait)?;
+        }
         let continued = self.ahead.begin(&positions, now);
         self.check_earliest(&continued, &positions)?;
         let mut batch = ReadBatch::new(wants.iter().copied(), max);
@@ -156,7 +168,7 @@ impl Fetcher {
             }
             let started = starts.into_iter().map(|(partition, _)| partition).collect();
             match self.fill(&mut batch, wants, &started)? {
-                Some(longer) => self.set_wait(longer)?,
+                Some(longer) => self.replace_client(longer)?,
                 None => return Ok(batch),
             }
         }
@@ -166,16 +178,17 @@ impl Fetcher {
         self.stop_all()?;
         let client = match self.spare.take() {
             Some(client) => client,
-            None => Client::new(&self.options, self.wait, reach)?,
+            None => Client::new(&self.options, self.wait, reach, &self.shares)?,
         };
         (self.spare, self.reach) = (Some(std::mem::replace(&mut self.client, client)), reach);
         Ok(())
     }
 
-    /// Replaces the client, whose wait is fixed. The records that it has delivered are kept.
-    fn set_wait(&mut self, wait: Duration) -> Result<(), Error> {
+    /// A client's wait and fetch size are fixed. The records that it has delivered are kept.
+    fn replace_client(&mut self, wait: Duration) -> Result<(), Error> {
         self.stop(self.ahead.fetched().map(|(partition, _)| partition).collect())?;
-        (self.client, self.wait) = (Client::new(&self.options, wait, self.reach)?, wait);
+        (self.client, self.wait) =
+            (Client::new(&self.options, wait, self.reach, &self.shares)?, wait);
         self.spare = None;
         Ok(())
     }
@@ -299,7 +312,7 @@ impl Fetcher {
         match event {
             EventKind::Message(message) => {
                 let partition = partition(message.partition());
-                self.ahead.push(partition, stored(message));
+                self.ahead.push(partition, stored(message, &mut self.buffers));
                 if self.ahead.has_its_part(partition) {
                     self.stop(vec![partition])?;
                 }
@@ -405,8 +418,8 @@ fn partition(number: i32) -> Partition {
 }
 
 /// Copies a fetched record.
-fn stored(message: Message<'_>) -> Stored {
-    let (record, log_time) = message.copy(join);
+fn stored(message: Message<'_>, buffers: &mut BufferPool) -> Stored {
+    let (record, log_time) = message.copy(|key, payload| buffers.join(key, payload));
     Stored {
         offset: Offset::new(message.offset() as u64),
         sequence: None,

@@ -14,6 +14,7 @@ mod fetcher;
 mod leader_epochs;
 mod reach;
 mod read_ahead;
+mod shares;
 mod thread;
 mod watch;
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use procession_core::{Chunk, Offset, Partition, Want};
 
 /// A read of up to this many records is probably for a retry or a check, so the records after it are not needed.
-const FEW_RECORDS: u64 = 16;
+pub(super) const FEW_RECORDS: u64 = 16;
 /// Small reads count as a scan once this many in a row have each started where the previous one ended.
 const STREAK_MIN: u32 = 8;
 
@@ -25,9 +25,7 @@ impl Reach {
             Self::Ahead => &[
                 ("queued.min.messages", "4096"),
                 ("queued.max.messages.kbytes", "4096"),
-                // Fit several batches of 1 MB, because the partial batch at the end of a response is fetched again.
-                ("max.partition.fetch.bytes", "4194304"),
-                ("fetch.queue.backoff.ms", "5"),
+                ("fetch.queue.backoff.ms", "2"),
             ],
             // A broker returns the first batch whatever its size.
             Self::OneBatch => &[

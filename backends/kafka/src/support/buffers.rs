@@ -10,8 +10,6 @@ use bytes::{Bytes, BytesMut};
 
 /// The size of one shared buffer.
 const BYTES: usize = 16 << 10;
-/// Bounds the pool to 4 MiB.
-const COUNT_MAX: usize = 256;
 /// Larger records get their own allocation.
 const RECORD_MAX: usize = BYTES / 8;
 /// How many pinned buffers one search examines.
@@ -25,12 +23,14 @@ pub(crate) struct BufferPool {
     open: BytesMut,
     /// The other buffers, oldest first, because those are most likely to be free.
     filled: VecDeque<BytesMut>,
+    filled_max: usize,
     backoff: u32,
 }
 
 impl BufferPool {
-    pub(crate) fn new() -> Self {
-        Self { open: BytesMut::with_capacity(BYTES), filled: VecDeque::new(), backoff: 0 }
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let (open, filled) = (BytesMut::with_capacity(BYTES), VecDeque::new());
+        Self { open, filled, filled_max: bytes_max / BYTES, backoff: 0 }
     }
 
     /// Concatenates both slices, in a shared buffer if possible.
@@ -61,7 +61,7 @@ impl BufferPool {
                 return true;
             }
         }
-        if self.filled.len() < COUNT_MAX {
+        if self.filled.len() < self.filled_max {
             let full = std::mem::replace(&mut self.open, BytesMut::with_capacity(BYTES));
             self.filled.push_back(full);
             return true;
@@ -83,10 +83,12 @@ pub(crate) fn join(first: &[u8], second: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
+    const COUNT_MAX: usize = 256;
+
     /// Holds one record in sixteen, which pins every buffer.
     #[test]
     fn pinned_buffers_are_bounded_and_further_records_allocate() {
-        let mut buffers = BufferPool::new();
+        let mut buffers = BufferPool::new(COUNT_MAX * BYTES);
         let mut held = Vec::new();
         for n in 0..COUNT_MAX * 32 {
             let record = buffers.join(&[n as u8; 24], &[!(n as u8); 1000]);
@@ -110,7 +112,7 @@ mod tests {
 
     #[test]
     fn short_lived_records_reuse_few_buffers() {
-        let mut buffers = BufferPool::new();
+        let mut buffers = BufferPool::new(COUNT_MAX * BYTES);
         let mut held = VecDeque::new();
         for n in 0..20_000_u32 {
             held.push_back((n, buffers.join(&n.to_le_bytes(), &[0; 200])));
@@ -124,7 +126,7 @@ mod tests {
 
     #[test]
     fn large_records_bypass_the_pool_and_empty_ones_work() {
-        let mut buffers = BufferPool::new();
+        let mut buffers = BufferPool::new(COUNT_MAX * BYTES);
         assert!(buffers.join(b"key", &[0; RECORD_MAX]).is_unique());
         assert!(buffers.join(b"", b"").is_empty());
     }

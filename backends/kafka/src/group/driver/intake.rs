@@ -16,7 +16,7 @@ pub(super) struct RecordIntake {
 
 impl RecordIntake {
     pub(super) fn new() -> Self {
-        Self { topic_ids: Vec::new(), pool: BufferPool::new() }
+        Self { topic_ids: Vec::new(), pool: BufferPool::new(4 << 20) }
     }
 
     /// Buffers a record if its partition wants it. `topics` is indexed by log. Returns the place of a
