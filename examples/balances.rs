@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use futures::{TryStreamExt, lock::Mutex as AsyncMutex};
+use futures::{TryFutureExt, TryStreamExt, lock::Mutex as AsyncMutex};
 use procession::consumer::{Claim, Stored};
 use procession::{AnyLog, BoxError, ConsumerBuilder, Failure, Json, Output, Record, Records, Turn};
 
@@ -32,11 +32,8 @@ async fn serve(entries: &AnyLog, mut builder: ConsumerBuilder) -> Result<(), Box
         .output(&ledger.output)
         .on_claim(move |claim| Arc::clone(&starting).restore(claim))
         .on_claim_end(move |claim, _| _ = ending.state().changed.remove(&claim));
-    let run = async {
-        has_fees.await?;
-        builder.run_local(async |turn| ledger.book(&turn)).await.map(drop)
-    };
-    tokio::select! { result = follow => result, result = run => Ok(result?) }
+    let run = has_fees.and_then(|()| builder.run_local(async |turn| ledger.book(&turn)));
+    tokio::select! { result = follow => result, result = run => Ok(result.map(drop)?) }
 }
 
 #[derive(serde::Deserialize)]
@@ -103,12 +100,14 @@ impl Ledger {
         // After a seek, or a crash on a folder, the account may have this entry already.
         let (offset, time) = (turn.offset().get(), turn.record().log_time.as_millis());
         let last = account.booked.entry(turn.partition().number()).or_insert((0, i64::MIN));
-        if offset > last.0 || time > last.1 {
-            *last = (offset, time.max(last.1));
-            let fee = fees.get(&key).and_then(Option::as_ref).map_or(0, |fee| fee.cents);
-            account.cents += i128::from(entry.cents) - i128::from(fee);
-            account.entries += 1;
+        if offset <= last.0 && time <= last.1 {
+            // A dead letter can be older than the account without being part of it.
+            return if turn.is_redriven() { Err("a later entry is booked".into()) } else { Ok(()) };
         }
+        *last = (offset, time.max(last.1));
+        let fee = fees.get(&key).and_then(Option::as_ref).map_or(0, |fee| fee.cents);
+        account.cents += i128::from(entry.cents) - i128::from(fee);
+        account.entries += 1;
         turn.emit(&self.output, Record::encode(key.clone(), &account, &Json::new())?)?;
         own.insert(key, account); // last, because a turn that fails runs again
         Ok(())
@@ -143,7 +142,7 @@ mod tests {
         Arc::clone(&ledger).restore(turn.claim()).await?;
         ledger.book(&turn)?;
         ledger.book(&turn)?;
-        assert_eq!(Vec::from_iter(turn.emitted(&ledger.output).iter().map(cents_of)), [950, 950]);
+        assert_eq!(Vec::from_iter(turn.emitted(&ledger.output).iter().map(cents_of)), [950]);
         Ok(())
     }
 
@@ -160,7 +159,7 @@ mod tests {
         }
         let balances: Vec<_> = entries.sibling("balances").await?.records().try_collect().await?;
         let cents = Vec::from_iter(balances.iter().map(|stored| cents_of(&stored.record)));
-        assert_eq!(cents, [940, 940, 730]);
+        assert_eq!(cents, [940, 730]);
         Ok(())
     }
 }

@@ -156,7 +156,9 @@ fn parse(location: &OsStr) -> Result<Target, Error> {
 #[cfg(feature = "memory")]
 fn parse_memory(name: &str) -> Result<Target, Error> {
     match name.trim_start_matches('/') {
-        "" => Err(error(ErrorKind::Config, "expected memory:NAME")),
+        name if name.is_empty() || name.contains('?') => {
+            Err(error(ErrorKind::Config, "expected memory:NAME, without settings"))
+        }
         name => Ok(Target::Memory(name.to_owned())),
     }
 }

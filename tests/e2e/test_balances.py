@@ -15,7 +15,7 @@ ACCOUNTS = [f"account-{number}" for number in range(40)]
 FEE = 7
 
 
-@pytest.mark.parametrize("backend", [pytest.param("file", marks=pytest.mark.ci), "postgres", "kafka"])
+@pytest.mark.parametrize("backend", ["file", "postgres", "kafka"])
 def test_the_balances_are_right(run, rng, kills, backend):
     ledger = Ledger(run, rng, backend)
     fees = [{"account": account, "cents": FEE} for account in ACCOUNTS[::2]]
@@ -43,7 +43,6 @@ def test_the_balances_are_right(run, rng, kills, backend):
         ledger.send(500)
         time.sleep(0 if backend == "file" else 15)
     ledger.wait()
-    assert ledger.repeats() == 0 or backend == "file"
 
     assert members.pop().stop() == 0
     run.cli("seek", ledger.log("entries"), "--subscription=ledger", "--to=earliest", "--execute")
@@ -62,7 +61,19 @@ def test_the_balances_are_right(run, rng, kills, backend):
     run.cli("parked", "supersede", *parked, first["id"], "--payload", '{"cents": 10}')
     run.cli("parked", "redrive", *parked, ACCOUNTS[0])
     ledger.wait()
+
+    # A dead letter that later entries have passed is not taken for a repeat.
+    ledger.send_rows([{"account": ACCOUNTS[1], "cents": "ten"}])
+    ledger.wait_for_commits()
+    run.cli("parked", "release", *parked, ACCOUNTS[1])
+    ledger.send(500)
+    ledger.wait()
+    first = json.loads(run.cli("dead", "show", *parked, ACCOUNTS[1], "--json").lines()[0])
+    run.cli("dead", "supersede", *parked, first["id"], "--payload", '{"cents": 10}')
+    run.start([run.binary, "dead", "redrive", *parked, ACCOUNTS[1]]).wait()
+    wait_until(lambda: "a later entry" in "".join(run.cli("dead", "show", *parked, ACCOUNTS[1]).lines()), "its error")
     assert members.pop().stop() == 0
+    assert ledger.repeats() == 0 or backend == "file"
     print(f"kills={kills} entries={sum(map(len, ledger.expected.values()))} repeats={ledger.repeats()} wrong=0")
 
 
