@@ -7,7 +7,7 @@ use crate::support::Folder;
 #[test]
 fn send_creates_a_log_and_appends_csv_and_json_lines() {
     let folder = Folder::new();
-    folder.write("in.csv", b"Orders\r\nID;Item\r\n7;K\xe4se\r\n;\r\n");
+    folder.write("in.csv", b"Orders\r\nID;ITEM\r\n7;K\xe4se\r\n;\r\n");
     let words = "send log --file in.csv --key id --partitions 3";
     folder.run(words).fails(&["in.csv: line 3", "UTF-8", "--encoding"]);
     let sent = folder.run(&format!("{words} --encoding windows-1252"));
@@ -19,6 +19,43 @@ fn send_creates_a_log_and_appends_csv_and_json_lines() {
     folder
         .pipe("id\n7\n", "send log --key id --partitions 4")
         .fails(&["3 partitions, not 4; omit --partitions"]);
+}
+
+#[test]
+fn the_lines_of_cat_are_copied_exactly() {
+    let folder = Folder::new();
+    let lines = [
+        r#"{"key":"hex:00ff","partition":0,"offset":0,"timestamp_ms":5,"headers":[["a","hex:ff"],["a",null],["b",""]],"payload":"/wA=","payload_encoding":"base64"}"#,
+        r#"{"key":"a\n","exact_key":"hex:610a","partition":0,"offset":1,"timestamp_ms":-1,"headers":[],"payload":null,"payload_encoding":"utf-8"}"#,
+        r#"{"key":null,"partition":0,"offset":2,"timestamp_ms":7,"headers":[],"payload":"","payload_encoding":"utf-8"}"#,
+    ];
+    folder.pipe(lines.join("\n"), "send log --partitions 1").ok();
+    assert_eq!(folder.run("cat log --json").ok(), lines.join("\n") + "\n");
+
+    let without_payload = lines[1].replace(r#""payload":null,"#, "");
+    folder.pipe(&without_payload, "send log").fails(&["line 1", "missing field `payload`"]);
+    folder.pipe(r#"{"id":7}"#, "send log").fails(&["pass `--key FIELD`"]);
+    folder.pipe("id\n7\n", "send log").fails(&["pass `--key COLUMN`"]);
+}
+
+#[test]
+fn a_key_is_read_as_it_is_printed() {
+    let folder = Folder::new();
+    folder.pipe("k\nhex:00ff\n-1001234\nhex:41\n", "send log --key k --partitions 1").ok();
+    assert_eq!(folder.run("cat log --json").column("key"), ["hex:00ff", "-1001234", "A"]);
+    assert_eq!(folder.run("cat log --key -1001234 --json").column("key"), ["-1001234"]);
+    folder.pipe("k\nhex:4\n", "send log --key k").fails(&["line 2", "not valid hex"]);
+}
+
+#[test]
+fn a_command_can_tell_a_tombstone_from_an_empty_payload() {
+    let folder = Folder::new();
+    let line = |payload| {
+        format!(r#"{{"key":"a","headers":[],"payload":{payload},"payload_encoding":"utf-8"}}"#)
+    };
+    folder.pipe(["null", "\"\""].map(line).join("\n"), "send log").ok();
+    let consume = "consume log --subscription s --until-end --exec echo ${PROCESSION_TOMBSTONE:-0}";
+    assert_eq!(folder.ok(consume), "1\n0\n");
 }
 
 #[test]

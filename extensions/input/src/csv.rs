@@ -23,6 +23,8 @@ const TITLE_ROWS_MAX: usize = 10;
 pub(crate) struct Table {
     splitter: Splitter,
     header_line: u64,
+    /// The header has white space around a name, so the rows are padded too.
+    is_padded: bool,
     /// Without unnamed columns at the end.
     names: Arc<[String]>,
     /// The positions of the required fields.
@@ -88,7 +90,7 @@ impl Table {
         required: &[String],
     ) -> Result<Self, Error> {
         let (mut splitter, line) = (Splitter::new(header.separator), &header.line);
-        let fields = splitter.split(line, || Ok(lines.next_line()?.map(|line| line.text)))?;
+        let fields = splitter.split(line, || lines.continuation())?;
         let mut names: Vec<_> = fields.iter().map(|name| name.trim().to_owned()).collect();
         names.truncate(filled_width(&names));
         let position = |name: &String| {
@@ -98,6 +100,7 @@ impl Table {
         if let Some((name, at)) = required.first().zip(positions.first())
             && names[*at] != *name
             && name.to_lowercase() == *name
+            && !names.iter().any(|name| name.contains(char::is_lowercase))
         {
             names = names.iter().map(|name| name.to_lowercase()).collect();
         }
@@ -108,6 +111,7 @@ impl Table {
             return Err(Error::malformed(line.number, cause));
         }
         Ok(Self {
+            is_padded: splitter.was_padded(),
             splitter,
             header_line: line.number,
             names: names.into(),
@@ -151,7 +155,7 @@ impl Table {
             }
             let mut values = self.splitter.split(&line, || {
                 spans_lines = true;
-                Ok(lines.next_line()?.map(|line| line.text))
+                lines.continuation()
             })?;
             if filled_width(&values) == 0 || self.is_header(&values) {
                 continue;
@@ -172,6 +176,9 @@ impl Table {
                 && suspect::joins_rows(&text, separator, values.len())
             {
                 lines.notes.add(Note::JoinedRows, line.number, &text);
+            }
+            if !self.is_padded {
+                self.splitter.untrim(&mut values);
             }
             let content = Content::Csv { names: Arc::clone(&self.names), values };
             return Ok(Some(Row::new(line.number, fields, content)));
@@ -264,7 +271,7 @@ impl<'a> Candidate<'a> {
         let mut best = Self { line, separator: b',', width: 0, missing: required.iter().collect() };
         for separator in SEPARATORS {
             // Close an open quote instead of reading on, because the line may be a title.
-            let mut quote = Some("\"".to_owned());
+            let mut quote = Some(("\n", "\"".to_owned()));
             let fields = Splitter::new(separator).split(&best.line, || Ok(quote.take()));
             let names: Vec<_> =
                 fields.iter().flatten().map(|name| name.trim().to_owned()).collect();

@@ -49,7 +49,9 @@ fn check(input: &[u8]) -> bool {
             let length = serde_json::to_string(&object).unwrap().len();
             assert_eq!(length, json.len(), "two values have the same name in {json}");
         }
-        assert_eq!(read(json.as_bytes()), Ok((Format::JsonLines, vec![(1, key, json.clone())])));
+        let (format, rows) = read(json.as_bytes()).unwrap();
+        let rows = Vec::from_iter(rows.iter().map(|(line, key, json)| (*line, key.trim(), json)));
+        assert_eq!((format, rows), (Format::JsonLines, vec![(1, key.trim(), &json)]));
     }
     true
 }

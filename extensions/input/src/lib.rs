@@ -3,7 +3,7 @@
 //! ```
 //! use procession_input::{Options, Reader};
 //!
-//! let file = "Orders in May\r\n\r\nID;STATE\r\n17; paid\r\n;\r\n";
+//! let file = "Orders in May\r\n\r\nID;STATE\r\n17;paid\r\n;\r\n";
 //! let mut reader = Reader::new(file.as_bytes(), &["id"], Options::default())?;
 //! let row = reader.next().expect("one row")?;
 //! assert_eq!((row.line(), row.field(0)), (4, "17"));
@@ -16,7 +16,7 @@
 //! - The input is JSON Lines if its first character other than white space is `{`, and CSV otherwise.
 //! - UTF-8 and UTF-16 are detected, with or without a byte order mark. Other encodings cannot be
 //!   told apart reliably, so they need [`Options::encoding`].
-//! - Lines end with LF, CRLF or CR, all read as LF. Blank lines are skipped.
+//! - Lines end with LF, CRLF or CR, and a quoted value keeps its own. Blank lines are skipped.
 //! - A field name matches in any letter case, unless another one matches exactly.
 //! - In JSON, `order.id` is the field of that name, or else the field `id` of the object `order`.
 //! - Input that is valid but may be misread is reported by [`Reader::take_notes`].
@@ -26,9 +26,10 @@
 //!   separator: comma, semicolon, tab or `|`. Titles above it are skipped. If one of the next rows could be the
 //!   header too, that is an error; see [`Options::header_line`].
 //! - Rows without values, ruled lines and repetitions of the header are skipped. A header with other columns is an error.
-//! - White space around a value is removed, unless it is inside quotes. Values are otherwise unchanged.
-//! - If the first required field is given in lower case and the header spells it differently, all
-//!   column names are converted to lower case.
+//! - Values are unchanged. White space outside quotes is removed only if the header has some too, and from the result
+//!   of [`Row::field`], so that a stray space makes no other key.
+//! - Column names are unchanged, except that a header in capitals is converted to lower case if the first required
+//!   field is given so.
 //! - A column without a name is called `column N`, and is omitted where it is empty.
 //! - A row with too few or too many fields, or with a misplaced quote, is an error.
 //! - Text after a closing quote, duplicate column names, and a second header with the columns in

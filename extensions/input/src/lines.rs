@@ -32,8 +32,8 @@ pub(crate) struct Lines<R> {
     decoded: String,
     /// The bytes of `decoded` that have been returned.
     taken: usize,
-    /// The last line ended with CR, so a following LF belongs to it.
-    after_cr: bool,
+    /// What ended the line before the last one, and the last one.
+    ends: [&'static str; 2],
     /// The number of the line that is being read.
     number: u64,
     pub(crate) notes: Notes,
@@ -54,7 +54,7 @@ impl<R: Read> Lines<R> {
             state: State::Reading,
             decoded: String::with_capacity(64 << 10),
             taken: 0,
-            after_cr: false,
+            ends: ["", ""],
             number: 1,
             notes: Notes::default(),
         })
@@ -73,18 +73,24 @@ impl<R: Read> Lines<R> {
         Ok(None)
     }
 
-    pub(crate) fn next_line(&mut self) -> Result<Option<Line>, Error> {
+    /// The next line of a quoted value, and the line end before it.
+    pub(crate) fn continuation(&mut self) -> Result<Option<(&'static str, String)>, Error> {
+        Ok(self.next_line()?.map(|line| (self.ends[0], line.text)))
+    }
+
+    fn next_line(&mut self) -> Result<Option<Line>, Error> {
         let mut text = String::new();
         loop {
             if self.taken == self.decoded.len() && !self.decode(&text)? {
                 return Ok((!text.is_empty()).then(|| {
-                    let mut last = self.finish(text);
+                    let mut last = self.finish(text, "");
                     last.text.truncate(last.text.trim_end_matches(['\0', '\u{1a}']).len());
                     last
                 }));
             }
             let rest = &self.decoded[self.taken..];
-            if std::mem::take(&mut self.after_cr) && rest.starts_with('\n') {
+            if self.ends[1] == "\r" && text.is_empty() && rest.starts_with('\n') {
+                self.ends[1] = "\r\n";
                 self.taken += 1;
                 continue;
             }
@@ -97,14 +103,15 @@ impl<R: Read> Lines<R> {
             text.push_str(part);
             self.taken += part.len();
             if let Some(end) = end {
-                self.after_cr = rest.as_bytes()[end] == b'\r';
+                let end = if rest.as_bytes()[end] == b'\r' { "\r" } else { "\n" };
                 self.taken += 1;
-                return Ok(Some(self.finish(text)));
+                return Ok(Some(self.finish(text, end)));
             }
         }
     }
 
-    fn finish(&mut self, text: String) -> Line {
+    fn finish(&mut self, text: String, end: &'static str) -> Line {
+        self.ends = [self.ends[1], end];
         if text.contains('\0') {
             self.notes.add(Note::Padding, self.number, "");
         }

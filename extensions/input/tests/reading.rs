@@ -39,10 +39,10 @@ fn common_variants_give_the_rows_of_the_clean_file() {
         CLEAN.replace(',', "\t"),
         CLEAN.replace(',', "|"),
         CLEAN.replace(',', " , "),
-        CLEAN.replace('\n', "\r\n"),
-        CLEAN.replace('\n', "\r"),
+        CLEAN.replace('\n', "\r\n").replace("one\r", "one"),
+        CLEAN.replace('\n', "\r").replace("one\r", "one\n"),
         CLEAN.trim_end().to_owned(),
-        CLEAN.replace("id,item,note", "ID,Item,NOTE"),
+        CLEAN.replace("id,item,note", "ID,ITEM,NOTE"),
         CLEAN.replace("id,item,note", "\"id\" ,\"item \",note,,"),
         CLEAN.replace("\n8", "\n\n  \n,,\n,\n8"),
         CLEAN.replace("\n8", "\n\u{feff}id,item,note\n8"),
@@ -91,6 +91,16 @@ fn values_and_exact_names_are_kept() {
     );
     assert_eq!(read("ID,id\n1,2\n").unwrap(), [r#"2 {"ID":"1","id":"2"}"#]);
     assert_eq!(read("id,\"a\nb\"\n1,2\n").unwrap(), [r#"1 {"id":"1","a\nb":"2"}"#]);
+}
+
+#[test]
+fn an_export_of_a_database_is_unchanged() {
+    let rows = read("ID,firstName,note\n 7 , Ann\t,\"a\r\nb\r\rc\n\r\n\"\n8, ,\n").unwrap();
+    let expected = [
+        r#"7 {"ID":" 7 ","firstName":" Ann\t","note":"a\r\nb\r\rc\n\r\n"}"#,
+        r#"8 {"ID":"8","firstName":" ","note":""}"#,
+    ];
+    assert_eq!(rows, expected);
 }
 
 #[test]

@@ -147,9 +147,18 @@ pub(crate) fn hide_passwords(message: String) -> String {
     })
 }
 
+/// A key may be a negative number, and no option is.
+fn with_negative_numbers(command: clap::Command) -> clap::Command {
+    let allow = |arg: clap::Arg| {
+        let takes_values = arg.get_action().takes_values();
+        arg.allow_negative_numbers(takes_values)
+    };
+    command.mut_args(allow).mut_subcommands(with_negative_numbers)
+}
+
 fn definition() -> clap::Command {
     // Both kinds share their commands, so adapt the examples in the help for `dead`.
-    Cli::command().mut_subcommand("dead", |dead| {
+    with_negative_numbers(Cli::command()).mut_subcommand("dead", |dead| {
         dead.mut_subcommands(|command| match command.get_after_help().map(ToString::to_string) {
             Some(help) => command.after_help(help.replace("parked", "dead")),
             None => command,

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
+use crate::json_pointer;
+
 /// An extractor is named after its format, and a name has at most 255 bytes.
 const POINTER_BYTES_MAX: usize = 200;
 const NAMES: [(&str, KeyFormat); 5] = [
@@ -47,8 +49,7 @@ impl KeyFormat {
                 rest.is_empty().then(|| number.to_string())
             }
             Self::Json(pointer) => {
-                let json: Value = serde_json::from_slice(unframed(bytes).unwrap_or(bytes)).ok()?;
-                json_text(json.pointer(pointer)?)
+                json_text(&json_pointer::find(unframed(bytes).unwrap_or(bytes), pointer)?)
             }
         }
     }

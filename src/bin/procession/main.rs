@@ -7,6 +7,7 @@
 mod args;
 mod commands;
 mod error;
+mod json_pointer;
 mod key_format;
 mod location;
 mod open_files;

@@ -7,7 +7,7 @@ use procession::{GroupKey, Offset, Partition};
 
 use crate::key_format::KeyFormat;
 
-pub(super) const HEX: &str = "hex:";
+pub(crate) const HEX: &str = "hex:";
 
 static KEY_FORMAT: OnceLock<KeyFormat> = OnceLock::new();
 

@@ -206,6 +206,10 @@ impl Commands {
             .env("PROCESSION_OFFSET", turn.offset().to_string())
             .env("PROCESSION_RECORD_ID", turn.record_id().to_string())
             .env("PROCESSION_ATTEMPT", turn.attempt().to_string());
+        match turn.record().record.payload() {
+            Some(_) => command.env_remove("PROCESSION_TOMBSTONE"),
+            None => command.env("PROCESSION_TOMBSTONE", "1"),
+        };
         match turn.group().map(AsRef::<[u8]>::as_ref) {
             // A variable cannot contain NUL.
             Some(key) if key.contains(&0) => command.env("PROCESSION_KEY", names::hex(key)),

@@ -21,13 +21,14 @@ use crate::output::{Output, names};
 
 /// Append the rows of a CSV or JSON Lines file
 ///
-/// A CSV row becomes a JSON object of strings, and a line of JSON is sent unchanged. A file is
-/// checked first, so a bad one appends nothing. Standard input is sent as it arrives, up to its
+/// A CSV row becomes a JSON object of strings, and a line of JSON is sent unchanged. Without
+/// --key, it copies the records that `cat --json` has printed. A file is checked first, so a bad one appends nothing. Standard input is sent as it arrives, up to its
 /// first bad line. A missing file or PostgreSQL log is created; a topic must exist.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession send data/orders --file orders.csv --key order --partitions 16
-  procession send kafka://localhost:9092/orders --key order < orders.jsonl")]
+  procession send kafka://localhost:9092/orders --key order < orders.jsonl
+  procession cat data/orders --json | procession send kafka://localhost:9092/orders")]
 pub(crate) struct Args {
     #[command(flatten)]
     log: LogArgs,
@@ -36,7 +37,7 @@ pub(crate) struct Args {
     file: Option<PathBuf>,
     /// The column or field whose value is the record's key; a nested field is written as order.id
     #[arg(long, value_name = "FIELD")]
-    key: String,
+    key: Option<String>,
     /// The partition count of a new file log [default: 8]; an existing log must have it, or have had it before a resize
     #[arg(long, value_name = "N")]
     partitions: Option<NonZeroU32>,
@@ -55,7 +56,8 @@ struct Report {
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
-    if let Some(format) = names::key_format().filter(|it| !it.is_reversible()) {
+    if let Some(format) = names::key_format().filter(|it| args.key.is_some() && !it.is_reversible())
+    {
         return Err(nothing_sent(format!(
             "cannot send keys in the format {format}, whose text does not determine their bytes; use the topic's own producer"
         )));
@@ -129,7 +131,7 @@ impl Input {
         let input = Box::new(progress.wrap_read(input));
         let options = args.encoding.unwrap_or_default();
         let options = args.header_line.map_or(options, |line| options.header_line(line));
-        let rows = Rows::new(name, input, &args.key, options);
+        let rows = Rows::new(name, input, args.key.as_deref(), options);
         Ok(Self { rows: rows.map_err(nothing_sent)?, largest: None, progress })
     }
 }

@@ -2,10 +2,10 @@
 
 use std::io::Read;
 
-use procession::Record;
+use procession::{GroupKey, Record};
 use procession_input::{Error, ErrorKind, Format, Options, Reader, Row};
 
-use crate::output::{names, note};
+use crate::output::{names, note, record};
 
 /// [`Rows`], perhaps with further checks.
 pub(super) type Records = Box<dyn Iterator<Item = <Rows as Iterator>::Item> + Send>;
@@ -14,7 +14,8 @@ pub(super) type Records = Box<dyn Iterator<Item = <Rows as Iterator>::Item> + Se
 pub(super) struct Rows {
     reader: Reader<Box<dyn Read + Send>>,
     name: String,
-    key: String,
+    /// Without it, the rows are lines of `cat --json`.
+    key: Option<String>,
     record_bytes_max: usize,
     prints_notes: bool,
 }
@@ -30,14 +31,20 @@ impl Rows {
     pub(super) fn new(
         name: &str,
         input: Box<dyn Read + Send>,
-        key: &str,
+        key: Option<&str>,
         options: Options,
     ) -> Result<Self, String> {
-        let reader = Reader::new(input, &[key], options).map_err(|e| unreadable(name, &e))?;
+        let reader =
+            Reader::new(input, key.as_slice(), options).map_err(|e| unreadable(name, &e))?;
+        if key.is_none() && matches!(reader.format(), Format::Csv { .. }) {
+            return Err(format!(
+                "cannot send {name}: expected lines of `cat --json`; for CSV, pass `--key COLUMN`"
+            ));
+        }
         Ok(Self {
             reader,
             name: name.to_owned(),
-            key: key.to_owned(),
+            key: key.map(str::to_owned),
             record_bytes_max: usize::MAX,
             prints_notes: false,
         })
@@ -75,20 +82,13 @@ impl Rows {
     }
 
     fn record(&self, row: Row) -> Result<(u64, Record), String> {
-        let (line, key) = (row.line(), row.field(0).to_owned());
-        if key.is_empty() {
-            return Err(format!(
-                "cannot send {}: line {line}: the key {:?} is empty; fill it in, or remove the line",
-                self.name, self.key
-            ));
-        }
-        let key = match names::key_format() {
-            Some(format) => format.encode(&key).ok_or_else(|| {
-                format!("cannot send {}: line {line}: the key {key:?} does not fit the format {format}; correct it", self.name)
-            })?,
-            None => key.into_bytes(),
+        let line = row.line();
+        let record = match &self.key {
+            Some(field) => key_of(field, row.field(0)).map(|key| Record::new(key, row.into_json())),
+            None => record::parse(&row.into_json()),
         };
-        let record = Record::new(key, row.into_json());
+        let record =
+            record.map_err(|cause| format!("cannot send {}: line {line}: {cause}", self.name))?;
         self.fits(line, record.size_bytes()).map(|()| (line, record))
     }
 
@@ -114,6 +114,18 @@ impl Iterator for Rows {
         }
         let row = row?.map_err(|e| unreadable(&self.name, &e));
         Some(row.and_then(|row| self.record(row)))
+    }
+}
+
+fn key_of(field: &str, text: &str) -> Result<GroupKey, String> {
+    if text.is_empty() {
+        return Err(format!("the key {field:?} is empty; fill it in, or remove the line"));
+    }
+    match names::key_format().filter(|_| !text.starts_with(names::HEX)) {
+        Some(format) => format.encode(text).map(GroupKey::from).ok_or_else(|| {
+            format!("the key {text:?} does not fit the format {format}; correct it")
+        }),
+        None => names::group(text),
     }
 }
 
