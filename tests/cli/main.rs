@@ -58,7 +58,7 @@ fn bad_usage_of_the_record_commands_exits_2() {
     for words in [
         "cat kafka://127.0.0.1",
         "cat log -X acks",
-        "send log",
+        "send log --key",
         "send log --key k --partitions 0",
         "send log --key k --encoding klingon",
         "consume log --subscription s --concurrency 0",
