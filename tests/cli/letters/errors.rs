@@ -74,3 +74,13 @@ fn an_error_narrows_any_selection_and_must_not_be_empty() {
     assert_eq!(sorted(left), ["x", "y", "z"]);
     assert!(folder.ok("status orders").contains("add --park"));
 }
+
+#[test]
+fn status_and_explain_find_the_park_log_of_the_production_call() {
+    let folder = Folder::new();
+    folder.pipe("k\na\n", "send orders --key k").ok();
+    let consumed = folder.run("consume orders --subscription s --until-end --exec exit 65");
+    assert_eq!(consumed.code, Some(3));
+    assert!(folder.ok("status orders").contains("exit status: 65"));
+    assert_eq!(folder.run("explain orders a --json").column("state"), ["parked"]);
+}

@@ -2,8 +2,7 @@
 
 use procession::admin::newest_errors;
 use procession::{
-    Budget, Error, GroupCursor, GroupLetters, Letters, Log, Offset, Partition, Position, Progress,
-    Want,
+    Budget, Error, GroupCursor, GroupLetters, Log, Offset, Partition, Position, Progress, Want,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -12,9 +11,10 @@ use super::admin::failed;
 use super::deleted::Deleted;
 use super::holds::{RetentionHold, VacuumHold};
 use super::opaque::Opaque;
+use super::park_logs::{self, Entry};
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::{Location, LogArgs, Readable, location_parser, split_topics};
+use crate::location::{Location, LogArgs, location_parser, split_topics};
 use crate::output::table::{Side, Table};
 use crate::output::{Output, json, names, phrases};
 
@@ -24,7 +24,7 @@ use crate::output::{Output, json, names, phrases};
 /// Also shows the subscriptions that hold back retention, and on PostgreSQL an old snapshot that holds back vacuum.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession status data/orders --park data/parked
+  procession status data/orders
   procession status kafka://localhost:9092/orders --subscription billing --json")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Show only this subscription
     #[arg(long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Also show the newest errors in this park or dead-letter log; may be repeated
+    /// Show the newest errors in this park or dead-letter log; may be repeated [default: SUBSCRIPTION-parked]
     #[arg(long, value_name = "LOG", value_parser = location_parser())]
     park: Vec<Location>,
 }
@@ -94,11 +94,7 @@ struct Isolated {
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let logs = split_topics(&args.log.location);
-    let mut letters = Vec::new();
-    for location in &args.park {
-        let park = Readable::open(location, &args.log.client).await?.log();
-        letters.extend(Letters::new(park).list().await?);
-    }
+    let letters = park_logs::read(&args.park, &args.log).await?;
     let letters = (!args.park.is_empty()).then_some(&letters[..]);
     for (index, location) in logs.iter().enumerate() {
         if logs.len() > 1 && !out.is_json() {
@@ -114,7 +110,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
 async fn show(
     source: &LogArgs,
     only: Option<&str>,
-    letters: Option<&[GroupLetters]>,
+    letters: Option<&[Entry]>,
     names_log: bool,
     out: Output,
 ) -> Result<(), CliError> {
@@ -143,7 +139,13 @@ async fn show(
             (it.origin.log == log.info().uuid || Some(it.origin.log) == log.former_uuid())
                 && Some(&*it.origin.subscription) == subscription
         };
-        let letters = letters.map(|all| Vec::from_iter(all.iter().filter(is_own)));
+        let found = match subscription.filter(|_| letters.is_none()) {
+            Some(name) => park_logs::find(source, name, &progress).await,
+            None => None,
+        };
+        let letters = letters.or(found.as_deref());
+        let letters =
+            letters.map(|all| Vec::from_iter(all.iter().map(|(_, it)| it).filter(is_own)));
         let mut rows = Vec::new();
         let members = match subscription {
             Some(name) => subscriptions.members(name).await,

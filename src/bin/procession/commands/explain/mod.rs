@@ -9,17 +9,18 @@ use std::time::SystemTime;
 
 use procession::backend::{Growth, RoutingEpoch};
 use procession::{
-    ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition,
-    Position, Progress, SubscriptionOffsets, Timestamp, Unfinished,
+    ErrorKind, GroupCursor, GroupKey, LetterKind, Log, Offset, Partition, Position, Progress,
+    SubscriptionOffsets, Timestamp, Unfinished,
 };
 use serde::Serialize;
 
 use self::search::search;
 use super::deleted::Deleted;
 use super::opaque::Opaque;
+use super::park_logs::{self, Entry};
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
-use crate::location::{Location, LogArgs, Readable, location_parser};
+use crate::location::{Location, LogArgs, location_parser};
 use crate::output::names::{self, shell_word};
 use crate::output::phrases::{count, duration};
 use crate::output::{KeyName, Output, note};
@@ -30,7 +31,7 @@ use crate::output::{KeyName, Output, note};
 /// running turns, retries or pauses: those records are reported as unfinished.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession explain data/orders order-17 --park data/parked
+  procession explain data/orders order-17
   procession explain kafka://localhost:9092/orders hex:00ff --subscription billing --json")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub(crate) struct Args {
     /// Explain it only for this subscription
     #[arg(long, value_name = "NAME")]
     subscription: Option<String>,
-    /// A park or dead-letter log of the subscription; may be repeated
+    /// A park or dead-letter log of the subscription; may be repeated [default: SUBSCRIPTION-parked]
     #[arg(long, value_name = "LOG", value_parser = location_parser())]
     park: Vec<Location>,
     /// The key's partition, if its producer does not use the default partitioner
@@ -110,9 +111,6 @@ struct Head {
 /// From this many unfinished records on, the advice mentions a hot key.
 const LONG_BACKLOG: u64 = 100;
 
-/// The group's entry in a park or dead-letter log.
-type Entry<'a> = (&'a Location, GroupLetters);
-
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let subscriptions = Subscriptions::open(&args.log).await?;
     let (log, names) =
@@ -130,17 +128,15 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     if let Some(number) = args.partition.filter(|number| *number > last) {
         return Err(format!("partition {number} does not exist; use one from 0 to {last}").into());
     }
-    let mut entries = Vec::new();
-    // A subscription may have several topics, even if only one has letters yet.
-    let mut names_source = matches!(args.log.location, Location::Kafka { .. });
-    for location in &args.park {
-        let park = Readable::open(location, &args.log.client).await?.log();
-        let groups = Letters::new(park).list().await?;
-        names_source |= groups.iter().any(|it| it.origin.log != info.uuid);
-        entries.extend(
-            groups.into_iter().filter(|it| it.origin.log == info.uuid).map(|it| (location, it)),
-        );
+    let mut entries = park_logs::read(&args.park, &args.log).await?;
+    for name in names.iter().filter(|_| args.park.is_empty()) {
+        let progress = subscriptions.offsets(name).all_progress().await?;
+        entries.extend(park_logs::find(&args.log, name, &progress).await.into_iter().flatten());
     }
+    // A subscription may have several topics, even if only one has letters yet.
+    let names_source = matches!(args.log.location, Location::Kafka { .. })
+        || entries.iter().any(|(_, it)| it.origin.log != info.uuid);
+    entries.retain(|(_, it)| it.origin.log == info.uuid);
     // Groups that wait come before plain dead letters.
     entries.sort_by_key(|(_, group)| group.kind == LetterKind::Dead);
     let mut unseen = Vec::new();
@@ -185,7 +181,7 @@ struct Subject<'a> {
     log: &'a Arc<dyn Log>,
     name: &'a str,
     offsets: SubscriptionOffsets,
-    entries: Vec<&'a Entry<'a>>,
+    entries: Vec<&'a Entry>,
     /// Whether a redrive needs `--source` to leave out the same key of other logs.
     names_source: bool,
 }
@@ -266,7 +262,7 @@ impl<'a> Subject<'a> {
             .collect())
     }
 
-    fn entries_of(&self, partition: Partition) -> Vec<&'a Entry<'a>> {
+    fn entries_of(&self, partition: Partition) -> Vec<&'a Entry> {
         self.entries.iter().copied().filter(|(_, it)| it.origin.partition == partition).collect()
     }
 
@@ -339,7 +335,7 @@ async fn explain<'a>(
     key: &GroupKey,
     partition: Partition,
     (progress, deleted): (&Progress, Option<Deleted>),
-    entries: &[&'a Entry<'a>],
+    entries: &[&'a Entry],
 ) -> Result<Explanation<'a>, CliError> {
     let Subject { log, name: subscription, ref offsets, .. } = *subject;
     let (info, isolated) = (log.info(), progress.isolated());
@@ -439,11 +435,11 @@ async fn explain<'a>(
     })
 }
 
-fn lacks_park_log(progress: &Progress, entries: &[&Entry<'_>]) -> bool {
+fn lacks_park_log(progress: &Progress, entries: &[&Entry]) -> bool {
     progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead)
 }
 
-fn redrive_advice((location, group): &Entry<'_>, subject: &Subject<'_>) -> String {
+fn redrive_advice((location, group): &Entry, subject: &Subject<'_>) -> String {
     if group.ordered {
         return "A redrive has been requested. It proceeds while a member is running.".to_owned();
     }

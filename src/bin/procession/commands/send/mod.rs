@@ -9,7 +9,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use procession::Log;
+use procession::{AbsentKey, Log, Producer};
 use procession_input::Options;
 use serde::Serialize;
 
@@ -77,7 +77,10 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     rows.print_notes();
     let rows: Records = Box::new(rows.fuse());
     log.info().router.settle().await.map_err(|error| nothing_sent(error.to_string()))?;
-    let outcome = window::send(rows, input.largest.is_some(), &log.producer()).await?;
+    // Only a copy has records without a key, and they keep their order.
+    let producer = Producer::builder(log.clone()).absent_key(AbsentKey::Serial).build();
+    let outcome = window::send(rows, input.largest.is_some(), &producer).await?;
+    drop(producer);
     input.progress.finish_and_clear();
     let closed = log.close().await;
     let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent as u64, "record"));
