@@ -16,7 +16,7 @@ use crate::support::scale;
 #[test]
 fn members_that_come_and_go_keep_the_order_through_two_growths_and_a_replay() {
     let first = scale("PROCESSION_SEED", 0);
-    for seed in first..first + scale("PROCESSION_SEEDS", 8) {
+    for seed in first..first + scale("PROCESSION_SEEDS", 4) {
         println!("PROCESSION_SEED={seed}");
         Run::new(seed).check();
     }

@@ -121,31 +121,6 @@ impl Shop {
 }
 
 #[test]
-fn batches_and_tenants_delay_no_healthy_key_in_a_flood() {
-    type Change = fn(ConsumerBuilder) -> ConsumerBuilder;
-    let by_prefix: Change =
-        |builder| builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()));
-    for (case, change) in [("tenants", by_prefix), ("batches", |builder| builder.batch(10, ms(10)))]
-    {
-        let shop = Shop::new();
-        shop.run(change(shop.builder()), async |_| shop.flood(120).await);
-        assert!(shop.longest_delay(case) < PROMPT, "{case}");
-    }
-}
-
-#[test]
-fn a_flood_whose_payloads_are_evicted_delays_no_healthy_key() {
-    let shop = Shop::new();
-    shop.state().padding_bytes = 4096;
-    // The flood has 40 MB.
-    shop.run(shop.builder().budget(Budget::new(100_000, 8 << 20)), async |handle| {
-        shop.flood(120).await;
-        assert!(handle.status().await.usage.bytes <= 8 << 20);
-    });
-    assert!(shop.longest_delay("evicted") < PROMPT);
-}
-
-#[test]
 fn a_flood_delays_no_healthy_key_of_a_stream() {
     let shop = Shop::new();
     let deliveries = shop.builder().stream().unwrap();
@@ -158,18 +133,6 @@ fn a_flood_delays_no_healthy_key_of_a_stream() {
         handle.request_shutdown();
     }));
     assert!(shop.longest_delay("stream") < PROMPT);
-}
-
-#[test]
-fn a_new_subscription_finds_the_healthy_keys_in_the_backlog_of_a_flood() {
-    let shop = Shop::new();
-    shop.world.block_on(async {
-        for _ in 0..600 {
-            shop.send(83, 1).await;
-        }
-    });
-    shop.run(shop.builder(), async |_| shop.world.sleep(PROMPT).await);
-    assert!(shop.longest_delay("backlog") < PROMPT);
 }
 
 #[test]
@@ -326,4 +289,49 @@ fn an_operator_sees_a_flood_as_one_and_recovers_it_with_one_redrive() {
         assert_eq!(handle.counts().records_redriven, 60 * 83);
     });
     assert!(shop.longest_delay("operator") < PROMPT);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow without optimisation; see scripts/soak sick_services"]
+    fn batches_and_tenants_delay_no_healthy_key_in_a_flood() {
+        type Change = fn(ConsumerBuilder) -> ConsumerBuilder;
+        let by_prefix: Change =
+            |builder| builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()));
+        for (case, change) in
+            [("tenants", by_prefix), ("batches", |builder| builder.batch(10, ms(10)))]
+        {
+            let shop = Shop::new();
+            shop.run(change(shop.builder()), async |_| shop.flood(120).await);
+            assert!(shop.longest_delay(case) < PROMPT, "{case}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow without optimisation; see scripts/soak sick_services"]
+    fn a_flood_whose_payloads_are_evicted_delays_no_healthy_key() {
+        let shop = Shop::new();
+        shop.state().padding_bytes = 4096;
+        // The flood has 40 MB.
+        shop.run(shop.builder().budget(Budget::new(100_000, 8 << 20)), async |handle| {
+            shop.flood(120).await;
+            assert!(handle.status().await.usage.bytes <= 8 << 20);
+        });
+        assert!(shop.longest_delay("evicted") < PROMPT);
+    }
+
+    #[test]
+    #[ignore = "slow without optimisation; see scripts/soak sick_services"]
+    fn a_new_subscription_finds_the_healthy_keys_in_the_backlog_of_a_flood() {
+        let shop = Shop::new();
+        shop.world.block_on(async {
+            for _ in 0..600 {
+                shop.send(83, 1).await;
+            }
+        });
+        shop.run(shop.builder(), async |_| shop.world.sleep(PROMPT).await);
+        assert!(shop.longest_delay("backlog") < PROMPT);
+    }
 }

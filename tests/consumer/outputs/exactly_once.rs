@@ -344,7 +344,7 @@ fn what_cannot_keep_the_promise_is_refused_at_build() {
     let (site, script) = (Site::new([]), Script::default());
     let refuse = |_: &[Arc<dyn Log>]| Err(Error::new(ErrorKind::Config, "write elsewhere"));
     for (builder, hint) in [
-        (site.builder().exactly_once(), "Kafka or PostgreSQL"),
+        (site.builder().exactly_once(), "not a memory log"),
         (site.source.subscribe("test").exactly_once(), "only to outputs"),
         (script.builder(&site).store(MemoryStore::new()), "own store"),
         (script.builder(&site).log(MemoryLog::new(1)), "own store"),
