@@ -101,8 +101,8 @@ impl Ledger {
         let (offset, time) = (turn.offset().get(), turn.record().log_time.as_millis());
         let last = account.booked.entry(turn.partition().number()).or_insert((0, i64::MIN));
         if offset <= last.0 && time <= last.1 {
-            // A dead letter can be older than the account without being part of it.
-            return if turn.is_redriven() { Err("a later entry is booked".into()) } else { Ok(()) };
+            let passed = Failure::permanent("a later entry is booked; this one may be missing");
+            return if turn.is_redriven() { Err(passed.into()) } else { Ok(()) };
         }
         *last = (offset, time.max(last.1));
         let fee = fees.get(&key).and_then(Option::as_ref).map_or(0, |fee| fee.cents);

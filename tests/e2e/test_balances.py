@@ -70,8 +70,9 @@ def test_the_balances_are_right(run, rng, kills, backend):
     ledger.wait()
     first = json.loads(run.cli("dead", "show", *parked, ACCOUNTS[1], "--json").lines()[0])
     run.cli("dead", "supersede", *parked, first["id"], "--payload", '{"cents": 10}')
-    run.start([run.binary, "dead", "redrive", *parked, ACCOUNTS[1]]).wait()
-    wait_until(lambda: "a later entry" in "".join(run.cli("dead", "show", *parked, ACCOUNTS[1]).lines()), "its error")
+    run.cli("dead", "redrive", *parked, ACCOUNTS[1])
+    members[0].printed("remains a dead letter: permanent failure: a later entry is booked")
+    assert len(run.cli("dead", "show", *parked, ACCOUNTS[1], "--json").lines()) == 1
     assert members.pop().stop() == 0
     assert ledger.repeats() == 0 or backend == "file"
     print(f"kills={kills} entries={sum(map(len, ledger.expected.values()))} repeats={ledger.repeats()} wrong=0")
