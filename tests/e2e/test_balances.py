@@ -71,7 +71,7 @@ def test_the_balances_are_right(run, rng, kills, backend):
     first = json.loads(run.cli("dead", "show", *parked, ACCOUNTS[1], "--json").lines()[0])
     run.cli("dead", "supersede", *parked, first["id"], "--payload", '{"cents": 10}')
     run.cli("dead", "redrive", *parked, ACCOUNTS[1])
-    members[0].printed("remains a dead letter: permanent failure: a later entry is booked")
+    members[0].printed("(remains a dead letter: permanent failure: a later entry is booked)")
     assert len(run.cli("dead", "show", *parked, ACCOUNTS[1], "--json").lines()) == 1
     assert members.pop().stop() == 0
     assert ledger.repeats() == 0 or backend == "file"
