@@ -1,17 +1,14 @@
 //! What this project's extensions need from a consumer. It is hidden from the docs, and may change in any release.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::Error;
-use crate::consumer::attempt::Running;
 use crate::consumer::report::Warning;
-use crate::executor::{Turn, TurnId};
-use crate::failure::{BoxError, Failure};
+use crate::executor::TurnId;
 use crate::history::ClaimHistory;
-use crate::runtime::{Bare, Runtime};
 use crate::types::{GroupKey, LogUuid, Offset, Partition, PartitionId};
 
 #[doc(hidden)]
@@ -56,7 +53,7 @@ impl Handle {
 
 /// Lets an extension that wraps the handler, such as the SQL inbox, limit and report on a running consumer.
 #[derive(Clone, Copy, Debug)]
-pub struct ExtensionHandle<'a>(&'a Handle);
+pub struct ExtensionHandle<'a>(pub(super) &'a Handle);
 
 impl ExtensionHandle<'_> {
     /// Runs at most `turns` turns, whatever the concurrency is set to.
@@ -72,38 +69,10 @@ impl ExtensionHandle<'_> {
         self.0.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
     }
 
-    /// Changes the concurrency, unless the user has set it. Call it before the consumer runs.
-    pub fn set_default_concurrency(&self, turns: usize) {
-        if let Some(engine) = self.0.engine().filter(|it| !it.options().is_concurrency_set)
-            && self.uncapped_concurrency() == engine.options().concurrency
-        {
-            engine.set_concurrency(turns.max(1));
-        }
-    }
-
-    /// The consumer's clock and timers.
-    #[must_use]
-    pub fn clock(&self) -> Arc<dyn Runtime> {
-        self.0.engine().map_or_else(|| Arc::new(Bare) as _, |it| Arc::clone(&it.runtime))
-    }
-
     /// The value of [`ConsumerBuilder::turn_timeout`].
     #[must_use]
     pub fn turn_timeout(&self) -> Option<Duration> {
         self.0.engine()?.options().turn_timeout
-    }
-
-    /// Whether slow turns become overdue, because no [`turn_timeout`](ConsumerBuilder::turn_timeout) is set.
-    #[must_use]
-    pub fn keeps_overdue(&self) -> bool {
-        self.0.engine().is_some_and(|it| it.options().keeps_overdue)
-    }
-
-    /// Makes the turns of a bulk call overdue, which has run for at least 25 s `since` then. While the service is
-    /// slow, it returns when to ask again instead.
-    #[must_use]
-    pub fn check_overdue(&self, turns: &[Turn], since: Instant) -> Option<Instant> {
-        self.0.engine()?.check_overdue(&Vec::from_iter(turns.iter().map(Running::of)), since)
     }
 
     /// The value of [`ConsumerBuilder::drain_within`].
@@ -125,82 +94,6 @@ impl ExtensionHandle<'_> {
     #[must_use]
     pub fn has_circuit_breaker(&self) -> bool {
         self.0.engine().is_some_and(|it| it.options().circuit_breaker.is_some())
-    }
-
-    /// Whether turns can [emit](Turn::emit).
-    #[must_use]
-    pub fn has_outputs(&self) -> bool {
-        self.0.engine().is_some_and(|it| !it.options().outputs.is_empty())
-    }
-
-    /// `None` without tenants.
-    #[must_use]
-    pub fn tenant_of(&self, turn: &Turn) -> Option<GroupKey> {
-        self.0.engine()?.options().tenant.as_ref()?.tenant_of(turn.group()).ok()
-    }
-
-    /// Whether each of these open turns may join a bulk call now. A turn may not if a pause, a requested wait, an
-    /// outage or a lower concurrency began after its start. With `is_late`, a shutdown or a handoff also rules it out.
-    ///
-    /// If all may join, the call counts as started, and the caller must make it.
-    #[must_use]
-    pub fn may_begin(&self, turns: &[Turn], is_late: bool) -> Vec<bool> {
-        let engine = self.0.engine().filter(|it| !(it.is_closed() || is_late && it.is_stopping()));
-        let Some(engine) = engine else { return vec![false; turns.len()] };
-        let now = engine.runtime.now();
-        engine.update(|state, effects| state.begin_call(turns, is_late, now, effects))
-    }
-
-    /// Whether this many turns are all that can start, while further records wait.
-    #[must_use]
-    pub fn is_backlog_behind(&self, turns: usize) -> bool {
-        self.0.engine().is_some_and(|engine| engine.locked(|state| state.is_backlog_behind(turns)))
-    }
-
-    /// Makes a turn count as waiting until [`may_begin`](Self::may_begin) has allowed its call.
-    pub fn expect_bulks(&self) {
-        if let Some(engine) = self.0.engine() {
-            engine.locked(|state| state.running().expect_bulks());
-        }
-    }
-
-    /// Makes turns start together, once `records_max` records have arrived or the first has waited for `time`. Call it
-    /// before the consumer runs.
-    ///
-    /// # Errors
-    /// The reason, if another setting does not allow that.
-    pub fn set_window(&self, records_max: u32, time: Duration) -> Result<(), &'static str> {
-        let Some(engine) = self.0.engine() else { return Ok(()) };
-        engine.locked(|state| state.set_window(records_max, time))?;
-        let room = engine.options().budget.records / 2;
-        if u64::from(records_max) > room {
-            self.warn_bulk_limited(format!(
-                "a window gets at most half of the memory budget, so it closes at {room} records instead of \
-                 {records_max}; raise `budget`"
-            ));
-        }
-        Ok(())
-    }
-
-    /// Converts a handler's error as the consumer does, which can call the user's `classify`.
-    #[must_use]
-    pub fn classify(&self, error: BoxError) -> Failure {
-        let engine = self.0.engine();
-        Failure::of(error, engine.as_ref().and_then(|it| it.options().classify.as_deref()))
-    }
-
-    /// Reports [`Warning::BulkLimited`].
-    pub fn warn_bulk_limited(&self, cause: String) {
-        if let Some(engine) = self.0.engine() {
-            engine.warn(&Warning::BulkLimited { cause });
-        }
-    }
-
-    /// Reports [`Warning::BulkFailed`].
-    pub fn warn_bulk_failed(&self, error: String) {
-        if let Some(engine) = self.0.engine() {
-            engine.warn(&Warning::BulkFailed { error });
-        }
     }
 
     /// Reports an outage with this cause in the health and the status, or ends that report.

@@ -15,11 +15,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use procession_core::{Class, Failure, GroupKey, Turn};
+use crate::{Class, Failure, GroupKey, Turn};
 use slab::Slab;
 
 use self::overdue::Overdue;
-use super::LINGER;
+use super::limits::{LINGER, Limits};
 use super::outcome::{Results, describe, failure_of};
 use super::ramp::{Call, Ramp};
 use super::recovery::{Histories, History, PROBES, Recovery};
@@ -33,18 +33,6 @@ const GATHER_MAX: Duration = Duration::from_secs(1);
 const DRAIN_LAG: Duration = Duration::from_secs(1);
 /// Every turn of a failed call keeps a copy of this much of its error.
 const REASON_CHARS_MAX: usize = 200;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    pub(super) turns_max: usize,
-    /// For a window: `turns_max` and the ramp count records, and each turn that joins renews the linger.
-    pub(super) counts_records: bool,
-    pub(super) bytes_max: usize,
-    pub(super) linger: Duration,
-    pub(super) timeout: Option<Duration>,
-    /// A call that exceeds the timeout runs on, and the turns of a dropped call wait for the end of its time.
-    pub(super) keeps_overdue: bool,
-}
 
 /// A turn, from [`Queue::join`] until its result or [`Queue::leave`]. It is a small number, which is then reused.
 #[derive(Clone, Copy, PartialEq, Eq)]

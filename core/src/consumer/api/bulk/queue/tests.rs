@@ -1,6 +1,6 @@
 use std::num::NonZeroU32;
 
-use procession_core::{
+use crate::{
     Claim, Epoch, LogId, Offset, Partition, PartitionId, Record, RoutingEpoch, Stored, Timestamp,
     TurnId,
 };

@@ -1,11 +1,11 @@
 //! Frees the place of an overdue call, keeps the open calls within twice the places, and keeps calls small while many
 //! keys hang.
 
-use procession_core::Failure;
+use crate::Failure;
 
 use super::{PartId, Queue, Stage};
-use crate::bulk::CALLS;
-use crate::bulk::recovery::Recovery;
+use crate::consumer::api::bulk::limits::CALLS;
+use crate::consumer::api::bulk::recovery::Recovery;
 
 /// The overdue parts of a lane, which are not among its calls.
 ///

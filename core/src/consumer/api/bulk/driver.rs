@@ -8,12 +8,14 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use procession_core::{BoxFuture, Failure, GroupKey, Handle, Runtime, Timer, Turn, TurnId};
+use crate::{BoxFuture, Failure, GroupKey, Runtime, Timer, Turn, TurnId};
 
 use super::call::Call;
+use super::limits::{LINGER, Limits};
+use super::link::Link;
 use super::outcome::{BulkOutcome, results_of};
-use super::queue::{Limits, PartId, Queue, Step, Ticket};
-use super::{Bulk, LINGER};
+use super::queue::{PartId, Queue, Step, Ticket};
+use super::Bulk;
 
 const WARN_EVERY: Duration = Duration::from_secs(30);
 /// How many bulks in a row must linger in vain before that is reported.
@@ -27,7 +29,7 @@ type Handler =
 type SharedCall = Arc<Mutex<Call>>;
 
 pub(super) struct Driver {
-    consumer: Handle,
+    consumer: Link,
     limits: Limits,
     clock: Arc<dyn Runtime>,
     timeout: Option<Duration>,
@@ -82,12 +84,12 @@ enum Action {
 }
 
 impl Driver {
-    pub(super) fn new(consumer: Handle, bulk: Bulk, handler: Handler) -> Self {
+    pub(super) fn new(consumer: Link, bulk: Bulk, handler: Handler) -> Self {
         let Bulk { limits, size_of, bytes_setting, .. } = bulk;
         let extension = consumer.extension();
         let queue = Queue::new(limits, extension.uncapped_concurrency());
         Self {
-            clock: extension.clock(),
+            clock: consumer.clock(),
             timeout: extension.turn_timeout(),
             late_after: extension.drain_within() / 10,
             state: Mutex::new(State {
@@ -108,7 +110,7 @@ impl Driver {
 
     pub(super) fn join(self: &Arc<Self>, turn: Turn) -> Joined {
         let (id, extension) = (turn.id(), self.consumer.extension());
-        let (tenant, records) = (extension.tenant_of(&turn), turn.record_count());
+        let (tenant, records) = (self.consumer.tenant_of(&turn), turn.record_count());
         let (turn, bytes) = self.cut_to_fit(turn, tenant.as_ref());
         let cut_to = Some(turn.record_count()).filter(|it| *it < records).map(|it| it as u32);
         if self.timeout.is_some() {
@@ -124,7 +126,7 @@ impl Driver {
         }
         if let Some(size) = small_bulks {
             let unit = if self.limits.counts_records { "records" } else { "keys" };
-            extension.warn_bulk_limited(format!(
+            self.consumer.warn_bulk_limited(format!(
                 "{} limits calls to about {size} {unit}; raise it if your service takes larger calls, or raise the \
                  concurrency for more calls at once",
                 self.bytes_setting
@@ -151,7 +153,7 @@ impl Driver {
 
     /// If no other key can join these `turns`, a linger only delays the records behind them.
     fn end_useless_lingers(&self, turns: usize) {
-        if self.consumer.extension().is_backlog_behind(turns) {
+        if self.consumer.is_backlog_behind(turns) {
             self.update(|state| state.queue.end_present_lingers(self.clock.now()));
         }
     }
@@ -192,7 +194,7 @@ impl Driver {
         let is_due = state.idle_lingers.take_if(|count| *count >= IDLE_LINGERS_MAX).is_some();
         drop(state);
         if is_due {
-            self.consumer.extension().warn_bulk_limited(format!(
+            self.consumer.warn_bulk_limited(format!(
                 "a bulk has one turn of each key, so each linger of {:?} yields {turns} turns with {records} records \
                  while {waiting} records wait; shorten the linger, or in Rust use `Bulk::window`",
                 self.limits.linger
@@ -237,7 +239,7 @@ impl Driver {
         let (extension, now) = (self.consumer.extension(), self.clock.now());
         state.queue.set_concurrency(extension.uncapped_concurrency());
         let may_begin = |turns: &[Turn], due| {
-            extension.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
+            self.consumer.may_begin(turns, now.saturating_duration_since(due) > self.late_after)
         };
         let mut turns = state.queue.start(part, now, may_begin)?;
         // What `size_of` or an earlier call has read does not count.
@@ -267,7 +269,7 @@ impl Driver {
     /// Makes a slow call overdue, or returns when to ask again.
     fn check_overdue(&self, part: PartId, since: Instant) -> Option<Instant> {
         let turns = lock(&self.state).queue.sent_turns(part);
-        let again_at = self.consumer.extension().check_overdue(&turns, since);
+        let again_at = self.consumer.check_overdue(&turns, since);
         if again_at.is_none() {
             self.update(|state| state.queue.set_overdue(part));
         }
@@ -291,7 +293,7 @@ impl Driver {
         });
         drop(call);
         if let Some(error) = unreported {
-            self.consumer.extension().warn_bulk_failed(error);
+            self.consumer.warn_bulk_failed(error);
         }
         if has_succeeded {
             self.check_linger();

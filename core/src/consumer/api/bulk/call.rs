@@ -5,8 +5,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use procession_core::production::{CANCEL_AFTER, TURN_TIMEOUT};
-use procession_core::{BoxFuture, Failure, Runtime, Timer};
+use crate::production::{CANCEL_AFTER, TURN_TIMEOUT};
+use crate::{BoxFuture, Failure, Runtime, Timer};
 
 use super::outcome::Results;
 

@@ -5,6 +5,8 @@
 
 mod call;
 mod driver;
+mod limits;
+mod link;
 mod outcome;
 mod queue;
 mod ramp;
@@ -17,16 +19,14 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
-use procession_core::production::TURN_TIMEOUT;
-use procession_core::{BoxError, Consumer, Error, ErrorKind, Handle, Summary, Turn};
+use crate::production::TURN_TIMEOUT;
+use crate::{BoxError, Consumer, Error, ErrorKind, Summary, Turn};
 
 use self::driver::{Driver, SizeOf};
 pub use self::outcome::BulkOutcome;
-use self::queue::Limits;
+use self::limits::{CALLS, LINGER, Limits};
+use self::link::Link;
 
-/// The default concurrency is this many full bulks.
-const CALLS: usize = 8;
-const LINGER: Duration = Duration::from_millis(5);
 /// The turns of a window start together, so their call waits only for a pause this long between two of them.
 const WINDOW_LINGER: Duration = Duration::from_millis(20);
 /// Caps the default concurrency, which would be huge if bulks are limited only by their bytes.
@@ -35,10 +35,10 @@ const CONCURRENCY_MAX: usize = 1 << 24;
 /// Runs a handler that takes the turns of many keys at once, such as a multi-row insert.
 ///
 /// ```no_run
-/// use procession::{Bulk, Consumer, Turn};
+/// use procession_core::{Bulk, Consumer, Turn};
 ///
 /// # async fn upsert(turns: &[Turn]) -> Result<(), std::io::Error> { Ok(()) }
-/// # async fn f(consumer: Consumer) -> Result<(), procession::Error> {
+/// # async fn f(consumer: Consumer) -> Result<(), procession_core::Error> {
 /// Bulk::new(500).run(consumer, |turns| async move { upsert(&turns).await }).await?;
 /// # Ok(()) }
 /// ```
@@ -94,11 +94,11 @@ impl Bulk {
     /// Calls the handler when `records_max` records have arrived, or when the first of them has waited for `time`.
     ///
     /// ```no_run
-    /// use procession::{Bulk, Consumer, Stored, Turn};
+    /// use procession_core::{Bulk, Consumer, Stored, Turn};
     /// use std::time::Duration;
     ///
     /// # async fn write_file(records: Vec<&Stored>) -> Result<(), std::io::Error> { Ok(()) }
-    /// # async fn f(consumer: Consumer) -> Result<(), procession::Error> {
+    /// # async fn f(consumer: Consumer) -> Result<(), procession_core::Error> {
     /// let bulk = Bulk::window(10_000, Duration::from_secs(60));
     /// bulk.run(consumer, |turns| async move {
     ///     write_file(turns.iter().flat_map(Turn::records).collect()).await
@@ -177,21 +177,21 @@ impl Bulk {
         T: Into<BulkOutcome>,
         E: Into<BoxError>,
     {
-        let (limits, handle) = (self.limits, consumer.handle());
+        let (limits, handle) = (self.limits, Link::new(consumer.handle()));
         let refusal = |hint| Error::new(ErrorKind::Config, "run a bulk handler").with_hint(hint);
         if limits.turns_max == 0 || limits.bytes_max == 0 {
             return Err(refusal(
                 "a bulk needs room for a turn; pass at least 1 to `Bulk::new`, `Bulk::window` and `bytes_max`",
             ));
         }
-        if handle.extension().has_outputs() {
+        if handle.has_outputs() {
             return Err(refusal(
                 "a turn would emit again each time that its call is halved; remove `output`, or use `Consumer::run`",
             ));
         }
         if let Some(time) = self.window {
             let records_max = limits.turns_max.min(CONCURRENCY_MAX) as u32;
-            handle.extension().set_window(records_max, time).map_err(refusal)?;
+            handle.set_window(records_max, time).map_err(refusal)?;
         }
         self.prepare(&handle);
         let shared = Arc::new((handler, handle.clone()));
@@ -202,11 +202,11 @@ impl Bulk {
                 handler(turns)
                     .await
                     .map(Into::into)
-                    .map_err(|error| consumer.extension().classify(error.into()))
+                    .map_err(|error| consumer.classify(error.into()))
             }
             .boxed()
         };
-        let mut drains = handle.drains();
+        let mut drains = consumer.handle().drains();
         let driver = Arc::new(Driver::new(handle, self, Box::new(call)));
         let lingering = Arc::clone(&driver);
         let end_lingers = async move {
@@ -222,13 +222,13 @@ impl Bulk {
     }
 
     /// Fits the limits and the consumer to each other, and warns where that makes bulks smaller.
-    fn prepare(&mut self, consumer: &Handle) {
-        let (Limits { turns_max, linger, timeout, .. }, consumer) =
-            (self.limits, consumer.extension());
+    fn prepare(&mut self, consumer: &Link) {
+        let Limits { turns_max, linger, timeout, .. } = self.limits;
+        let extension = consumer.extension();
         consumer.expect_bulks();
         consumer.set_default_concurrency(turns_max.saturating_mul(CALLS).min(CONCURRENCY_MAX));
         let (concurrency, linger_max) =
-            (consumer.uncapped_concurrency(), consumer.drain_within() / 10);
+            (extension.uncapped_concurrency(), extension.drain_within() / 10);
         if concurrency < turns_max.min(CONCURRENCY_MAX) {
             consumer.warn_bulk_limited(format!(
                 "`concurrency` counts keys, so it allows only one call at a time, with {concurrency} keys instead of \
@@ -244,7 +244,7 @@ impl Bulk {
         self.limits.linger = linger.min(linger_max);
         self.limits.keeps_overdue = consumer.keeps_overdue();
         let overdue_after = self.limits.keeps_overdue.then_some(TURN_TIMEOUT);
-        self.limits.timeout = timeout.or_else(|| consumer.turn_timeout()).or(overdue_after);
+        self.limits.timeout = timeout.or_else(|| extension.turn_timeout()).or(overdue_after);
     }
 }
 

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use procession_core::{Class, Failure, Offset, Turn};
+use crate::{Class, Failure, Offset, Turn};
 
 /// How many single turns test the sink after a failed call. One is too few, because it may be the bad record.
 pub(super) const PROBES: u8 = 2;

@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use procession_core::{BoxError, Failure};
+use crate::{BoxError, Failure};
 
 /// The result of a [`Bulk`](crate::Bulk) call that has not failed as a whole. A handler returns what converts to it:
 ///

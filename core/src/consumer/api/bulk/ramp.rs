@@ -14,10 +14,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use procession_core::GroupKey;
+use crate::GroupKey;
 
-use super::CALLS;
-use super::queue::Limits;
+use super::limits::{CALLS, Limits};
 
 /// The size of the first calls. Eight such calls have 64 turns, the concurrency of HTTP push without batches.
 const FIRST_TURNS: usize = 8;
