@@ -214,17 +214,16 @@ fn park_when_full_parks_the_keys_that_hold_up_a_batch() {
 }
 
 #[test]
-fn settings_that_do_not_reach_the_executor_are_reported() {
-    let run = |set: fn(ConsumerBuilder) -> ConsumerBuilder| {
-        let (world, builder) = setup(SlotsOptions::new(), 1, 1);
-        run_during(&world, set(builder), async |_| Ok(()), async |_| world.sleep(ms(10)).await);
-    };
-    run(|it| it.absent_key(AbsentKey::Serial));
-    assert_logged(0, &["WARN"]);
-    run(|it| it.budget(Budget::new(100, 1 << 20)));
-    assert_logged(1, &["setting_ignored", "`budget`"]);
-    run(|it| it.isolated_groups_max(10));
-    assert_logged(1, &["setting_ignored", "`isolated_groups_max`"]);
-    run(|it| it.absent_key(AbsentKey::Spread));
-    assert_logged(1, &["setting_ignored", "`absent_key`"]);
+fn settings_that_do_not_reach_the_executor_are_refused() {
+    let builder = || setup(SlotsOptions::new(), 1, 1).1;
+    builder().absent_key(AbsentKey::Serial).build().unwrap();
+    for (builder, setting) in [
+        (builder().budget(Budget::new(100, 1 << 20)), "`budget`"),
+        (builder().isolated_groups_max(10), "`isolated_groups_max`"),
+        (builder().absent_key(AbsentKey::Spread), "`absent_key`"),
+    ] {
+        let error = builder.build().unwrap_err();
+        assert_eq!(error.kind(), procession::ErrorKind::Config);
+        assert!(error.to_string().contains(setting), "{error}");
+    }
 }

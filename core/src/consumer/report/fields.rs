@@ -62,7 +62,6 @@ impl<'a> WarningFields<'a> {
             Warning::ConsumerDropped { .. } => plain("consumer_dropped"),
             Warning::StreamNotPolled { .. } => plain("stream_not_polled"),
             Warning::HandlerBlocks { .. } => plain("handler_blocks"),
-            Warning::SettingIgnored { .. } => plain("setting_ignored"),
             Warning::BulkFailed { .. } => plain("bulk_failed"),
             Warning::BulkLimited { .. } => plain("bulk_limited"),
             Warning::NoWorkers => plain("no_workers"),

@@ -818,17 +818,6 @@ pub enum Warning {
         /// The name of the log.
         log: String,
     },
-    /// A setting of the builder does not apply to a custom [`executor`](crate::ConsumerBuilder::executor). Reported at
-    /// start.
-    ///
-    /// Remedy: Follow the advice in the warning.
-    #[non_exhaustive]
-    SettingIgnored {
-        /// The builder's method.
-        setting: &'static str,
-        /// What to do instead.
-        remedy: &'static str,
-    },
     /// A partition without a committed offset starts at its first record despite `start`, because other partitions have
     /// progress. It may have been added, or another client may never have committed it.
     ///
@@ -906,7 +895,6 @@ impl Warning {
             | Self::BulkFailed { .. }
             | Self::BulkLimited { .. }
             | Self::EndWaits { .. }
-            | Self::SettingIgnored { .. }
             | Self::NothingAssigned
             | Self::PartitionsUnread { .. }
             | Self::ForeignCommits { .. }

@@ -391,9 +391,6 @@ impl fmt::Display for Warning {
                 }
                 f.write_str(" is paused; if it has records, this run does not end until it is resumed")
             }
-            Self::SettingIgnored { setting, remedy } => {
-                write!(f, "`{setting}` does not apply to a custom `executor`; {remedy}")
-            }
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
                 if let Some(group) = group {

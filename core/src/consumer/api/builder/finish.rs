@@ -53,13 +53,7 @@ impl ConsumerBuilder {
         self.resolve_following()?;
         self.resolve_production();
         self.options.check(&self.subscription)?;
-        if self.executor.is_some() && self.options.shapes_chains() {
-            return Err(self.options.refusal(
-                &self.subscription.name,
-                "`order`, `batch` and `group_interval` apply only to the default executor; \
-                 set them on the custom executor instead",
-            ));
-        }
+        self.check_custom_executor()?;
         let needs_groups = self.options.tenant.is_some() || self.options.keeps_newest;
         if needs_groups && (self.executor.is_some() || self.options.order != Order::PerGroup) {
             return Err(self
@@ -77,7 +71,6 @@ impl ConsumerBuilder {
                  the newer one; a handler that overwrites a state needs no inbox",
             ));
         }
-        self.note_ignored_settings();
         let bytes_max = self.options.progress_bytes_max;
         self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
         self.check_outputs()?;
@@ -128,23 +121,27 @@ impl ConsumerBuilder {
         Ok(Consumer::new(engine, membership, subscription, shutdown_triggers))
     }
 
-    /// These are not refused, because released versions accept them.
-    fn note_ignored_settings(&mut self) {
-        let (Some(executor), options) = (&self.executor, &mut self.options) else { return };
-        if options.budget != Options::default().budget {
-            options
-                .ignored
-                .push(("budget", "set it on the executor, as with `SlotsOptions::budget`"));
-        }
-        if !matches!(options.isolated_groups_max, 0 | usize::MAX) {
-            options.ignored.push(("isolated_groups_max", "remove it, or use the default executor"));
-        }
-        let spreads = |policy| policy == AbsentKey::Spread;
-        let differs =
-            executor.absent_key().is_some_and(|it| spreads(it) != spreads(options.absent_key));
-        if differs && options.absent_key != AbsentKey::Reject {
-            options.ignored.push(("absent_key", "set the same value on the executor"));
-        }
+    /// Refuses the settings that a custom executor would ignore.
+    fn check_custom_executor(&self) -> Result<(), Error> {
+        let (Some(executor), options) = (&self.executor, &self.options) else { return Ok(()) };
+        let spreads = executor.absent_key().map(|policy| policy == AbsentKey::Spread);
+        let hint = if options.shapes_chains() {
+            "`order`, `batch` and `group_interval` apply only to the default executor; set them on the custom \
+             executor instead"
+        } else if options.budget != Options::default().budget {
+            "`budget` applies only to the default executor; set it on the custom executor instead, as with \
+             `SlotsOptions::budget`"
+        } else if !matches!(options.isolated_groups_max, 0 | usize::MAX) {
+            "`isolated_groups_max` applies only to the default executor; remove it"
+        } else if matches!(
+            (options.absent_key, spreads),
+            (AbsentKey::Serial, Some(true)) | (AbsentKey::Spread, Some(false))
+        ) {
+            "`absent_key` differs from that of the custom executor; set the same value on both"
+        } else {
+            return Ok(());
+        };
+        Err(options.refusal(&self.subscription.name, hint))
     }
 
     /// The logs whose own stores get neither the progress nor a copy of it.
