@@ -223,9 +223,20 @@ fn letters_written_just_before_a_crash_are_matched_with_their_source_records() {
 
 #[test]
 fn a_record_without_a_key_stops_the_consumer_by_default_and_is_not_skipped() {
+    let it = Fixture::new("a:1 none a:2");
+    let error = it.run(it.builder().on_exhausted(it.park())).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    assert!(error.to_string().contains("no ordering key was found"), "{error}");
+    assert!(it.waiting().is_empty() && it.done("a:2").is_empty());
+    it.run(it.builder().absent_key(AbsentKey::Serial)).unwrap();
+    assert_eq!([it.done("none"), it.done("a:2")], ["none", "a:2"]);
+}
+
+#[test]
+fn a_record_that_fails_for_its_key_stops_the_consumer_without_a_policy_and_is_not_skipped() {
     for (payloads, cause) in [("none", "found no key"), ("!a:1", "panicked: bad payload")] {
         let it = Fixture::new(payloads);
-        let error = it.run(it.builder()).unwrap_err();
+        let error = it.run(it.builder().absent_key(AbsentKey::Fail)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Exhausted);
         let source = std::error::Error::source(&error).unwrap().to_string();
         assert!(source.contains("key extractor \"prefix\"") && source.contains(cause), "{source}");
@@ -241,7 +252,8 @@ fn records_without_a_key_fail_one_by_one_under_every_policy_and_delay_no_other()
     for (number, policy) in policies.into_iter().enumerate() {
         let it = Fixture::new("a:1 none !a:9 a:2 other");
         let policy = policy(it.letters.clone());
-        let builder = it.builder().batch(10, ms(0)).on_exhausted_of(Class::Corrupt, policy);
+        let builder = it.builder().absent_key(AbsentKey::Fail).batch(10, ms(0));
+        let builder = builder.on_exhausted_of(Class::Corrupt, policy);
         let summary = it.run(builder).unwrap();
         assert_eq!((it.done("").as_str(), summary.turns_failed), ("a:1 a:2", 3));
         let letters = it.world.block_on(it.letters().show(UNKEYED_GROUP)).unwrap();
@@ -273,7 +285,7 @@ fn a_batch_of_several_keys_ends_before_a_record_without_one() {
     // The crash guard runs the first record of a claim alone.
     let it = Fixture::new("a:0 a:1 b:1 none a:2");
     let builder = it.builder().order(Order::PerPartition).batch(10, ms(0));
-    let summary = it.run(builder.on_exhausted(Policy::Skip)).unwrap();
+    let summary = it.run(builder.absent_key(AbsentKey::Fail).on_exhausted(Policy::Skip)).unwrap();
     assert_eq!(it.done(""), "a:0 a:1 b:1 a:2");
     assert_eq!((summary.turns_done, summary.records_skipped), (3, 1));
 }
@@ -282,7 +294,8 @@ fn a_batch_of_several_keys_ends_before_a_record_without_one() {
 fn a_redrive_extracts_the_key_again_and_never_overlaps_a_turn_of_the_new_group() {
     for paused in [false, true] {
         let it = Fixture::new("none other");
-        let summary = it.during(it.builder().on_exhausted(it.park()), async |handle| {
+        let builder = it.builder().absent_key(AbsentKey::Fail).on_exhausted(it.park());
+        let summary = it.during(builder, async |handle| {
             it.world.sleep(ms(1000)).await;
             it.letters().redrive(UNKEYED_GROUP).await.unwrap();
             it.world.sleep(ms(1000)).await;

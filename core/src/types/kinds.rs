@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// How records without a key are handled. A producer's default is `Reject`, and a consumer's `Serial`.
+/// How records without a key are handled. A producer's default is `Reject`. A consumer's
+/// [depends on its ordering key](crate::ConsumerBuilder::absent_key).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AbsentKey {
@@ -15,6 +16,9 @@ pub enum AbsentKey {
     /// The keyless records of a partition form one group. A producer sends them to the partition of
     /// the empty key.
     Serial,
+    /// A record without its [ordering key](crate::ConsumerBuilder::ordering_key) fails as corrupt, and the failure policy
+    /// applies. No group waits for it. A producer refuses a record without a key, as under `Reject`.
+    Fail,
 }
 
 /// How a dead letter affects its group.

@@ -148,10 +148,7 @@ impl Config {
     /// Like [`rekey`](Self::rekey), for one record.
     pub(crate) fn rekeyed(&self, record: &Record) -> Record {
         match &self.options.extractor {
-            Some(it) => it.rekey(
-                record,
-                self.options.rejects_unkeyed || self.options.absent_key != AbsentKey::Reject,
-            ),
+            Some(it) => it.rekey(record, self.options.absent_key != AbsentKey::Fail),
             None => record.clone(),
         }
     }

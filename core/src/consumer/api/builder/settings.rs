@@ -62,7 +62,7 @@ use crate::types::{AbsentKey, Budget, GroupKey};
 /// | `tenant_limits_of` | None | A table of those five limits by tenant, without the prefix `tenant_` | One tenant that needs other limits |
 /// | `start` | `"earliest"` | Where a new subscription starts: `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` | Old records that a new subscription does not need |
 /// | `out_of_range` | `"fail"` | What to do if retention has deleted unfinished records: `"fail"`, `"earliest"` or `"latest"` | A consumer that should continue after such a loss |
-/// | `absent_key` | `"serial"` | Records without a key: `"serial"` runs them in order within each partition, `"spread"` in any order, and `"stop"` stops the consumer. With an ordering key, `"fail"` applies the failure policy. That is then the default, but `subscribe_for_production` and the CLI stop if a function finds no key | Records without a key that need no order, or that must not occur |
+/// | `absent_key` | `"serial"` | Records without a key: `"serial"` runs them in order within each partition, `"spread"` in any order, and `"stop"` stops the consumer. With an ordering key, `"fail"` applies the failure policy. The default is `"fail"` for a header, and `"stop"` for any other ordering key | Records without a key that need no order, or that must not occur |
 /// | `member_name` | `HOST:PID` | The member's name in the status and the CLI | Names that do not lead to the process |
 ///
 /// Settings that the handler depends on, such as batches, the ordering key and the failure policy, stay in code.
@@ -237,15 +237,13 @@ impl ConsumerBuilder {
         }
     }
 
-    const fn absent_key_named(mut self, name: AbsentKeyName) -> Self {
-        self.options.rejects_unkeyed = matches!(name, AbsentKeyName::Stop);
-        self = self.absent_key(match name {
+    const fn absent_key_named(self, name: AbsentKeyName) -> Self {
+        self.absent_key(match name {
             AbsentKeyName::Serial => AbsentKey::Serial,
             AbsentKeyName::Spread => AbsentKey::Spread,
-            AbsentKeyName::Stop | AbsentKeyName::Fail => AbsentKey::Reject,
-        });
-        self.options.needs_ordering_key = matches!(name, AbsentKeyName::Fail);
-        self
+            AbsentKeyName::Stop => AbsentKey::Reject,
+            AbsentKeyName::Fail => AbsentKey::Fail,
+        })
     }
 }
 

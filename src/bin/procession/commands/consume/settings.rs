@@ -40,7 +40,7 @@ pub(super) async fn apply(
     config: &Config,
     logs: &mut Logs<'_>,
 ) -> Result<ConsumerBuilder, CliError> {
-    let mut builder = builder.choose_absent_key().settings(&config.settings);
+    let mut builder = builder.settings(&config.settings);
     if let Some(name) = &config.on_exhausted {
         let setting = if args.park.is_some() { "--park" } else { "`on_exhausted`" };
         builder = builder.on_exhausted(logs.policy(name, setting).await?);
