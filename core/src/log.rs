@@ -267,8 +267,7 @@ pub trait Log: Send + Sync {
     /// - A live seek to before a resize, or to before the growth of a Kafka topic, is refused
     ///   unless one member owns all partitions.
     /// - A reset of one partition with `OffsetStore::forget` or another tool is not checked against the barriers.
-    /// - A custom `OffsetStore` must implement `read`. A wrapper around the log must forward `barriers`,
-    ///   `has_barriers`, `resizes` and `readable_partitions`.
+    /// - A wrapper around the log must forward `barriers`, `has_barriers`, `resizes` and `readable_partitions`.
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
         let operation = format!("resize log \"{}\" to {partitions} partitions", self.info().name);
         Err(Error::new(ErrorKind::Unsupported, operation)

@@ -103,7 +103,7 @@ impl Committed {
 /// - `the_start_of_a_new_key_is_kept`: later starts are ignored
 /// - `every_claim_raises_the_epoch`, and never below the floor
 /// - `a_claim_returns_what_was_committed`, done ranges and marks included
-/// - `a_read_returns_what_was_committed_and_claims_nothing`: unless `read` is unsupported
+/// - `a_read_returns_what_was_committed_and_claims_nothing`
 /// - `an_older_epoch_is_fenced`, and changes nothing
 /// - `a_commit_without_a_claim_is_refused`: the result is `Unknown` with
 ///   [`NotFound`](crate::ErrorKind::NotFound)
@@ -116,8 +116,8 @@ impl Committed {
 /// - `survives_a_reopen`: where the factory can reopen
 /// - `no_epoch_is_above_the_last_one`
 ///
-/// Implement [`read`](Self::read) too. A wrapper must forward it, [`read_many`](Self::read_many),
-/// [`list_of`](Self::list_of) and [`is_durable`](Self::is_durable).
+/// A wrapper must also forward [`read_many`](Self::read_many), [`list_of`](Self::list_of) and
+/// [`is_durable`](Self::is_durable).
 #[async_trait]
 pub trait OffsetStore: Send + Sync {
     /// Takes ownership of a partition. Durably raises the epoch above the stored one and to at
@@ -151,22 +151,12 @@ pub trait OffsetStore: Send + Sync {
     /// Returns the stored progress without claiming it, or `None` if the key has none. It may be out of date while
     /// a member owns the partition.
     ///
-    /// # For implementors
-    /// Without this method:
-    /// - A consumer stops at a barrier of a resized log, and [`SubscriptionOffsets`](crate::SubscriptionOffsets) fails.
-    /// - Finished letters do not expire, and a claim reads the letters instead of a summary.
-    /// - Under `until_end`, a member of a [`LeaseMembership`](crate::LeaseMembership) does not wait for the others.
-    /// - `explain_group` cannot find the unfinished records in another member's partition.
-    ///
     /// # Cancel safety
     /// Cancel safe: it has no side effects.
     ///
     /// # Errors
-    /// If the store cannot be read; [`Unsupported`](ErrorKind::Unsupported) by default.
-    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        Err(Error::new(ErrorKind::Unsupported, format!("read the progress of {key}"))
-            .with_hint("this store does not implement `OffsetStore::read`"))
-    }
+    /// If the store cannot be read.
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error>;
 
     /// Like [`read`](Self::read) for each key, in their order. Override it if the store can answer in one request.
     ///

@@ -66,30 +66,6 @@ fn a_bulk_keeps_the_order() {
     site.assert_in_order();
 }
 
-#[test]
-fn a_store_that_cannot_be_read_stops_the_consumer_at_a_growth_before_any_record() {
-    let site = Site::new(4, Partitioner::Java);
-    let run = |setup: Setup| {
-        let builder =
-            ConsumerBuilder::new("test", site.topic.client(), Hooked::new(site.topic.log.store()));
-        site.world.block_on(
-            setup(site.configure(builder)).until_end().run_local(|turn| site.handle(turn, ms(1))),
-        )
-    };
-    site.world.block_on(site.send_rounds(50, 1, 4));
-    run(|builder| builder).unwrap();
-    site.topic.grow(6);
-    site.world.block_on(site.send_rounds(50, 1, 6));
-    let error = run(|builder| builder).unwrap_err();
-    assert_eq!((error.kind(), site.unfinished()), (ErrorKind::Unsupported, 50));
-    assert!(
-        error.to_string().contains("`OffsetStore::read`")
-            && error.to_string().contains("`allow_split_groups`")
-    );
-    run(ConsumerBuilder::allow_split_groups).unwrap();
-    site.assert_in_order();
-}
-
 /// Each event of an account has its own record key.
 #[test]
 fn an_ordering_key_that_a_growth_splits_runs_by_timestamp_and_stops_at_a_tie() {

@@ -63,6 +63,10 @@ impl OffsetStore for Upgraded {
             batch.iter().zip(&keys).map(|(it, key)| Commit { key, ..*it }).collect();
         self.1.commit(&batch).await
     }
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.1.read(&self.stored(key)).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let keys = self.1.list().await?;
         Ok(keys.into_iter().map(|key| Key { log: UPGRADED, ..key }).collect())

@@ -58,6 +58,10 @@ impl OffsetStore for SlowStore {
         Ok(batch.iter().map(|_| Committed::Done).collect())
     }
 
+    async fn read(&self, _: &Key) -> Result<Option<Progress>, Error> {
+        Ok(None)
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         Ok(Vec::new())
     }

@@ -66,11 +66,7 @@ impl<'a> Planned<'a> {
         {
             return Ok(false);
         }
-        let progress = match self.access.read(partition).await {
-            // A consumer with such a store stops at a growth.
-            Err(error) if error.kind() == ErrorKind::Unsupported => None,
-            read => read?,
-        };
+        let progress = self.access.read(partition).await?;
         let Some(progress) = progress.filter(|progress| to < progress.end()) else {
             return Ok(false);
         };

@@ -549,14 +549,3 @@ fn a_wrapper_that_does_not_forward_barriers_stops_the_consumer_after_a_resize() 
     assert_eq!(site.world.block_on(run).unwrap_err().kind(), ErrorKind::Unsupported);
     assert!(site.done("g1").iter().all(|number| *number < 2), "a moved record ran");
 }
-
-#[test]
-fn a_store_that_cannot_be_read_stops_the_consumer_at_the_first_barrier() {
-    let site = Site::new(1);
-    site.backlog(2, 1, &[2]);
-    let builder = ConsumerBuilder::new("test", site.log.clone(), Hooked::new(MemoryStore::new()));
-    let error =
-        site.world.block_on(site.configure(builder).run_local(|it| site.slowly(it))).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(error.to_string().contains("OffsetStore::read"), "{error}");
-}

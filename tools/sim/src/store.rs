@@ -113,6 +113,11 @@ impl<S: OffsetStore> OffsetStore for FaultyStore<S> {
         }
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.world.cuts.reach(self.life, Server::Store).await?;
+        self.inner.read(key).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.inner.list().await
     }

@@ -229,6 +229,10 @@ impl<T: OffsetStore + Shared> OffsetStore for Hooked<T> {
         hook(&self.inner, batch).await
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.inner.read(key).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.enter(Call::List).await?;
         self.inner.list().await

@@ -62,6 +62,10 @@ impl OffsetStore for Database {
         Ok(batch.iter().map(commit).collect())
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        Ok(self.0.lock().unwrap().get(key).map(|(_, progress)| progress.clone()))
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         Ok(self.0.lock().unwrap().keys().cloned().collect())
     }
@@ -213,6 +217,10 @@ impl OffsetStore for Connection {
         let keys: Vec<_> = batch.iter().map(|commit| Self::unnamed(commit.key)).collect();
         let batch = batch.iter().zip(&keys).map(|(commit, key)| Commit { key, ..*commit });
         self.store.commit(&Vec::from_iter(batch)).await
+    }
+
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.store.read(&Self::unnamed(key)).await
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {

@@ -254,7 +254,7 @@ async fn check_replaced_store(
     };
     let waits = |error| Warning::ClaimWaits { partition, error };
     let left = match retry(engine, wanted, waits, || replaced.read(key)).await {
-        Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::NotFound) => None,
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
         result => result?,
     };
     let starts_elsewhere =

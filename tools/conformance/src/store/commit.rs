@@ -28,8 +28,7 @@ pub async fn a_claim_returns_what_was_committed(factory: &dyn StoreFactory) {
     }
 }
 
-/// `read` returns the stored progress, and neither creates a key nor raises its epoch. A store whose `read` returns
-/// `Unsupported` passes.
+/// `read` returns the stored progress, and neither creates a key nor raises its epoch.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -37,16 +36,7 @@ pub async fn a_read_returns_what_was_committed_and_claims_nothing(factory: &dyn 
     let store = new_store(factory).await;
     let (key, other) = (key("s", 1, 0), key("s", 1, 1));
     let read = |key| soon(store.read(key), "a read did not complete");
-    match read(&key).await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => {
-            let check = "a_read_returns_what_was_committed_and_claims_nothing";
-            return declared(
-                check,
-                "no `read`, which resizes, seeks and the expiry of letters need",
-            );
-        }
-        new => assert_eq!(expect(new, "read"), None, "a new key has no progress"),
-    }
+    assert_eq!(expect(read(&key).await, "read"), None, "a new key has no progress");
     assert_eq!(try_claim(&*store, &key, 1, None).await, None, "a read stores nothing");
     let (epoch, _) = claim(&*store, &key, 3).await;
     assert_eq!(expect(read(&key).await, "read"), Some(at(3)), "a claim stores its start");

@@ -33,6 +33,10 @@ impl OffsetStore for NeverCommits {
     async fn commit(&self, _: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
         Err(Error::new(ErrorKind::Unavailable, "commit"))
     }
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.0.read(key).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.0.list().await
     }

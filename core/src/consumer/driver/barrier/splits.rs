@@ -273,7 +273,7 @@ impl Pass<'_> {
             if span.is_empty() || self.engine.loaders.is_empty() {
                 continue;
             }
-            let view = view(self.engine, id).await?;
+            let view = read_view(self.engine, id, &mut HashMap::new()).await?;
             let held = view.held_groups().filter(|(_, offset)| span.contains(offset));
             parked.extend(held.map(|(group, offset)| Parked::new(group, id.partition, offset)));
         }
@@ -288,7 +288,7 @@ impl Pass<'_> {
             for place in places {
                 if !self.views.contains_key(&place.partition) {
                     let id = PartitionId::new(self.survey.log, place.partition);
-                    self.views.insert(place.partition, view(self.engine, id).await?);
+                    self.views.insert(place.partition, read_view(self.engine, id, &mut HashMap::new()).await?);
                 }
                 if self.views[&place.partition].has_finished(&sighting.group, place.last_offset) {
                     self.survey.splits.forget(sighting, place.partition);
@@ -329,11 +329,7 @@ fn sighting_of(engine: &Engine, partition: Partition, stored: &Stored) -> Option
 /// Records below this offset are finished or parked.
 async fn first_unfinished(engine: &Engine, id: PartitionId) -> Result<Offset, Error> {
     let (subscription, log) = (Arc::clone(&engine.config.subscription), engine.config.log_uuid(id));
-    let progress =
-        match engine.store.read(&Key { subscription, log, partition: id.partition }).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => None,
-            read => read?,
-        };
+    let progress = engine.store.read(&Key { subscription, log, partition: id.partition }).await?;
     let start = match (progress, engine.options().start) {
         (Some(progress), _) => return Ok(progress.next),
         (None, Start::Earliest) => return Ok(Offset::ZERO),
@@ -343,10 +339,3 @@ async fn first_unfinished(engine: &Engine, id: PartitionId) -> Result<Offset, Er
     Ok(engine.log(id).end(id.partition, start).await?.unwrap_or_default())
 }
 
-/// If the store cannot be read, every record counts as unfinished.
-async fn view(engine: &Engine, id: PartitionId) -> Result<View, Error> {
-    match read_view(engine, id, &mut HashMap::new()).await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(View::default()),
-        read => read,
-    }
-}

@@ -45,13 +45,7 @@ pub(crate) async fn read_view(
     let config = &engine.config;
     let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
     let key = Arc::new(Key { subscription, log, partition: source.partition });
-    let progress = overflow::read(engine, &key).await.map_err(|error| match error.kind() {
-        ErrorKind::Unsupported => error.with_hint(
-            "after a resize, records wait for the progress of other partitions; implement \
-             `OffsetStore::read` for this store",
-        ),
-        _ => error,
-    })?;
+    let progress = overflow::read(engine, &key).await?;
     // The owner of a partition without progress is about to claim it.
     let Some(progress) = progress else { return Ok(View::default()) };
     view_of(engine, &key, &progress, cache).await

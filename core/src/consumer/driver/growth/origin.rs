@@ -121,10 +121,7 @@ impl Origins {
         let is_new = with_progress.is_none() && !is_sought && !engine.options().adds_logs;
         let stored = match is_new {
             true => Vec::new(),
-            false => match read_all(engine, id, present).await {
-                Err(error) if error.kind() == ErrorKind::Unsupported => Vec::new(),
-                read => read?,
-            },
+            false => read_all(engine, id, present).await?,
         };
         let sibling =
             |progress: &Progress| Some(Sibling { mark: progress.growth()?, next: progress.next });

@@ -164,15 +164,7 @@ impl<'a> Reader<'a> {
 
     async fn read_views(&mut self) -> Result<(), Error> {
         let (engine, id) = (self.engine, self.id);
-        let stored = read_all(engine, id, self.change.to).await.map_err(|error| match error.kind() {
-            ErrorKind::Unsupported => engine.config.error(ErrorKind::Unsupported).with_hint(format!(
-                "log \"{}\" has gained partitions, and keys that have moved must wait for the progress of their old \
-                 ones; implement `OffsetStore::read` for this store, or set `allow_split_groups` to run those keys \
-                 without order",
-                self.log.info().name
-            )),
-            _ => error,
-        })?;
+        let stored = read_all(engine, id, self.change.to).await?;
         let read =
             (0..).zip(&stored).zip(&mut self.held).map(async |((number, progress), held)| {
                 let Some(progress) = progress else { return Ok(View::default()) };

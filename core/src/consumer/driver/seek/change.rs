@@ -68,10 +68,7 @@ pub(super) async fn preview(
         // The rules for isolated groups need their current cursors.
         commit(engine).await?;
         let id = targets[0].id;
-        let progress = match overflow::read(engine, &key_of(engine, id)).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => None,
-            result => result?,
-        };
+        let progress = overflow::read(engine, &key_of(engine, id)).await?;
         let progress = progress.or_else(|| committed(id).map(Progress::at)).unwrap_or_default();
         Ok(Some(plan_skip(engine, id, stored, &progress).await?.0))
     };
