@@ -2,10 +2,6 @@
 
 use std::ffi::OsString;
 
-use serde::de::value::Error as ValueError;
-use serde::de::{Error as _, Visitor};
-use serde::{Deserialize, Deserializer};
-
 use super::ConsumerSettings;
 use crate::{Error, ErrorKind};
 
@@ -26,67 +22,29 @@ impl ConsumerSettings {
         prefix: &str,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, Error> {
-        let keys = keys();
         let mut known = Vec::new();
         for (name, value) in variables {
             let name = name.to_string_lossy();
             let Some(key) = name.strip_prefix(prefix).map(str::to_lowercase) else { continue };
-            if !keys.contains(&key.as_str()) {
-                tracing::warn!(
-                    "the environment variable {name} is ignored, because {key:?} is no setting of the consumer"
-                );
-                continue;
-            }
-            let setting = (key, value.to_string_lossy().into_owned());
+            let setting = (key.clone(), value.to_string_lossy().into_owned());
             // Alone first, because most errors do not name their key.
-            parse(&name, [setting.clone()])?;
-            known.push(setting);
+            match envy::from_iter::<_, Self>([setting.clone()]) {
+                Ok(_) => known.push(setting),
+                Err(envy::Error::Custom(cause)) if cause.starts_with("unknown field") => {
+                    tracing::warn!(
+                        "the environment variable {name} is ignored, because {key:?} is no setting of the consumer"
+                    );
+                }
+                Err(cause) => return Err(invalid(&name, &cause)),
+            }
         }
-        parse(&format!("{prefix}*"), known)
+        envy::from_iter(known).map_err(|cause| invalid(&format!("{prefix}*"), &cause))
     }
 }
 
-fn parse(
-    variable: &str,
-    settings: impl IntoIterator<Item = (String, String)>,
-) -> Result<ConsumerSettings, Error> {
-    envy::from_iter(settings).map_err(|cause| {
-        Error::new(ErrorKind::Config, format!("read the environment variable {variable}"))
-            .with_hint(cause.to_string())
-    })
-}
-
-/// The names of the fields of the settings.
-fn keys() -> &'static [&'static str] {
-    let mut keys: &[&str] = &[];
-    _ = ConsumerSettings::deserialize(KeyRecorder(&mut keys));
-    keys
-}
-
-/// Notes the fields that a struct asks for, and then fails.
-struct KeyRecorder<'a>(&'a mut &'static [&'static str]);
-
-impl<'de> Deserializer<'de> for KeyRecorder<'_> {
-    type Error = ValueError;
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, ValueError> {
-        *self.0 = fields;
-        self.deserialize_any(visitor)
-    }
-
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ValueError> {
-        Err(ValueError::custom("it has no values"))
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct newtype_struct
-        seq tuple tuple_struct map enum identifier ignored_any
-    }
+fn invalid(variable: &str, cause: &envy::Error) -> Error {
+    Error::new(ErrorKind::Config, format!("read the environment variable {variable}"))
+        .with_hint(cause.to_string())
 }
 
 #[cfg(test)]
