@@ -7,7 +7,7 @@
 //!
 //! In `NAME`, a space, `%` and each byte that is not printable ASCII are written as `%XX`.
 
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
 use super::Control;
 use crate::executor::TenantLimits;
@@ -52,26 +52,14 @@ pub(super) fn copied_log(name: &str) -> Option<LogUuid> {
 }
 
 pub(super) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for &byte in bytes {
-        if byte.is_ascii_graphic() && byte != b'%' {
-            text.push(byte.into());
-        } else {
-            _ = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
+/// Returns `None` for a text that [`escape`] has not written.
 pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    Some(bytes)
+    let bytes: Vec<u8> = percent_decode_str(text).collect();
+    (escape(&bytes) == text).then_some(bytes)
 }
 
 #[cfg(test)]
