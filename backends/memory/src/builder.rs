@@ -1,12 +1,12 @@
 //! Settings of a [`MemoryLog`].
 
-use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use procession_core::random_u64;
 use procession_core::{
     Durability, Error, ErrorKind, LogInfo, LogUuid, Router, RoutingEpoch, SipRouter,
 };
@@ -129,10 +129,8 @@ impl MemoryLogBuilder {
     }
 }
 
-/// `std` has no random number generator, but its hash seeds are random.
 fn random_uuid() -> LogUuid {
-    let half = || u128::from(RandomState::new().hash_one(0_u8));
-    LogUuid::from_u128(half() << 64 | half())
+    LogUuid::from_u128(u128::from(random_u64()) << 64 | u128::from(random_u64()))
 }
 
 impl fmt::Debug for MemoryLogBuilder {

@@ -1,13 +1,14 @@
 //! The socket file in a log's folder: its name, its permissions and its removal.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use procession_core::random_u64;
 
 use super::protocol::FolderId;
 use crate::segment::folder::LOCK;
@@ -120,7 +121,7 @@ fn with_short_path<T>(folder: &Path, open: impl FnOnce(&Path) -> io::Result<T>) 
     if alias.is_dir() {
         return open(&alias.join(SOCKET));
     }
-    let link = PathBuf::from(format!("/tmp/procession-{:x}", RandomState::new().hash_one(0)));
+    let link = PathBuf::from(format!("/tmp/procession-{:x}", random_u64()));
     symlink(std::path::absolute(folder)?, &link)?;
     let opened = open(&link.join(SOCKET));
     let _ = fs::remove_file(link);

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+
+use procession_core::random_u64;
 
 use crate::disk::owner;
 use crate::retention::policy::RetentionRules;
@@ -63,7 +64,7 @@ pub(crate) struct Presence {
 impl Presence {
     pub(super) fn create(folder: &Path, retention: RetentionRules) -> io::Result<Self> {
         loop {
-            let id = ClientId(RandomState::new().hash_one(std::process::id()));
+            let id = ClientId(random_u64());
             let path = folder.join(id.to_string());
             let lock = owner::create_new(&path)?;
             match lock.try_lock() {

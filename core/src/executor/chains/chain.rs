@@ -1,10 +1,10 @@
 //! Chains, and the hash table that finds them by key.
 
-use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
+use crate::random::random_u64;
 use crate::executor::Hold;
 use crate::types::{GroupKey, PartitionId};
 
@@ -280,10 +280,7 @@ pub(super) struct ChainTable {
 
 impl ChainTable {
     pub(super) fn new(seed: Option<(u64, u64)>) -> Self {
-        let (k0, k1) = seed.unwrap_or_else(|| {
-            let random = RandomState::new();
-            (random.hash_one(0), random.hash_one(1))
-        });
+        let (k0, k1) = seed.unwrap_or_else(|| (random_u64(), random_u64()));
         Self {
             chains: Vec::new(),
             free: NIL,

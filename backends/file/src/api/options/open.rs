@@ -1,8 +1,8 @@
 //! The steps of opening a log: folder, lock, metadata, recovery and progress store.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+use procession_core::random_u64;
 use procession_core::{
     Durability, Error, ErrorKind, LocalMembership, LogInfo, LogUuid, Offset, Router, SipRouter,
 };
@@ -382,7 +382,7 @@ impl OpenOptions {
     ) -> Result<(Meta, Arc<dyn Router>), Error> {
         let path = folder.at(META);
         if !names.iter().any(|name| name == META) {
-            let draw = |nth| self.entropy.map_or_else(random, |entropy| draw(entropy, nth));
+            let draw = |nth| self.entropy.map_or_else(random_u64, |entropy| draw(entropy, nth));
             let router = self.router.clone().unwrap_or_else(|| Arc::new(SipRouter::new(draw(0))));
             let log = (u128::from(draw(1)) << 64) | u128::from(draw(2));
             let partitions = self.partitions.unwrap_or(PARTITIONS);
@@ -439,11 +439,6 @@ impl OpenOptions {
         }
         Ok((meta, router))
     }
-}
-
-/// From the randomness that `std` gives to every process.
-fn random() -> u64 {
-    RandomState::new().hash_one(0_u8)
 }
 
 /// The `nth` number that follows from `entropy` (splitmix64).
