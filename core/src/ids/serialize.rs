@@ -1,7 +1,5 @@
 //! The serialized form of the identifiers that appear in reports.
 
-use std::fmt::Write;
-
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -26,9 +24,7 @@ impl Serialize for GroupKey {
         if let Some(text) = self.as_str() {
             return serializer.serialize_str(text);
         }
-        let mut hex = String::new();
-        self.as_bytes().iter().for_each(|byte| _ = write!(hex, "{byte:02x}"));
-        serializer.collect_map([("hex", hex)])
+        serializer.collect_map([("hex", const_hex::encode(self.as_bytes()))])
     }
 }
 
@@ -43,16 +39,9 @@ impl<'de> Deserialize<'de> for GroupKey {
 
         match Form::deserialize(deserializer)? {
             Form::Text(text) => Ok(text.into()),
-            Form::Binary { hex } => {
-                let digit = |byte: &u8| char::from(*byte).to_digit(16);
-                let byte = |pair: &[u8]| {
-                    u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok()
-                };
-                let bytes: Option<Vec<u8>> = hex.as_bytes().chunks(2).map(byte).collect();
-                bytes
-                    .map(Self::from)
-                    .ok_or_else(|| D::Error::custom("`hex` must be pairs of hexadecimal digits"))
-            }
+            Form::Binary { hex } => const_hex::decode(hex)
+                .map(Self::from)
+                .map_err(|_| D::Error::custom("`hex` must be pairs of hexadecimal digits")),
         }
     }
 }
