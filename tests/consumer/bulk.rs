@@ -447,7 +447,7 @@ impl Site {
     /// The settings of `subscribe_for_production`.
     fn production(&self) -> ConsumerBuilder {
         let builder = self.log.subscribe("test").seed(1).runtime(self.world.clone()).workers(1);
-        builder.for_production(self.parked.clone())
+        builder.with_checked_park_log(self.parked.clone())
     }
 
     /// The second failure that counts stops the consumer.

@@ -9,7 +9,6 @@ use procession_slots::{Slots, SlotsOptions};
 
 use crate::cases::grown_while_stopped;
 use crate::site::{Partitioner, Setup, Site, ms};
-use crate::support::hooked::Hooked;
 
 /// The index of that order in [`SETUPS`].
 pub(crate) const PER_PARTITION: usize = 6;

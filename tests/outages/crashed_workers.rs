@@ -94,7 +94,7 @@ impl Site {
         time: Duration,
         script: impl AsyncFnOnce(&Handle),
     ) -> (Summary, u64) {
-        let builder = self.log.subscribe("test").for_production(MemoryLog::new(1));
+        let builder = self.log.subscribe("test").with_checked_park_log(MemoryLog::new(1));
         let builder = builder.runtime(self.world.clone()).concurrency(64).seed(1);
         let mut sent = 0;
         let traffic = async {

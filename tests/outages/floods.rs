@@ -52,7 +52,7 @@ impl Shop {
     }
 
     fn builder(&self) -> ConsumerBuilder {
-        let builder = self.log.subscribe("test").for_production(self.parked.clone());
+        let builder = self.log.subscribe("test").with_checked_park_log(self.parked.clone());
         builder.runtime(self.world.clone()).workers(1).seed(1)
     }
 

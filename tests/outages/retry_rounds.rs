@@ -111,7 +111,7 @@ impl Site {
     }
 
     fn run(&self, concurrency: usize, script: impl AsyncFnOnce()) {
-        let builder = self.log.subscribe("test").for_production(MemoryLog::new(1));
+        let builder = self.log.subscribe("test").with_checked_park_log(MemoryLog::new(1));
         let builder = builder.runtime(self.world.clone()).workers(1).seed(1);
         // One at a time, the circuit breaker's probes would decide the delay.
         let builder = if concurrency == 1 { builder.circuit_breaker(None) } else { builder };

@@ -1,7 +1,6 @@
 //! Settings of a [`MemoryLog`].
 
 use std::fmt;
-use std::hash::BuildHasher;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::SystemTime;

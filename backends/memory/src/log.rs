@@ -16,10 +16,10 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey,
-    LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OffsetStore, OneOrMany, Outcome,
-    Partition, PartitionId, Position, Producer, Receipt, Record, Records, Resize, RoutingEpoch,
-    Sequence, Stored, SubscriptionOffsets, Timestamp, Version, Want,
+    Appending, BackendParts, Barrier, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind,
+    GroupKey, LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OffsetStore, OneOrMany,
+    Outcome, Partition, PartitionId, Position, Producer, Receipt, Record, Records, Resize,
+    RoutingEpoch, Sequence, Stored, SubscriptionOffsets, Timestamp, Version, Want,
 };
 
 use self::siblings::Siblings;
@@ -149,15 +149,16 @@ impl MemoryLog {
         let builder = ConsumerBuilder::new(name, self.clone(), self.store());
         let store = self.store();
         let builder = builder.transactions(move |logs| Transactions::open(store, logs));
-        let builder = builder.shares_store(|first, added| {
+        let parts = BackendParts::new().own_store(|first, added| {
             let logs = Self::of(first).zip(Self::of(added));
             logs.is_some_and(|(first, added)| first.0.store.is_same(&added.0.store))
         });
-        builder.membership(self.membership()).own_stores(|log| {
+        let parts = parts.copies_progress(|log| {
             let log: &Self = log.downcast_ref()?;
             let membership = log.membership();
             Some((Arc::new(log.store()), Some(Arc::new(move |name| membership.guest(name)))))
-        })
+        });
+        builder.membership(self.membership()).backend(parts)
     }
 
     /// Reads and changes the progress of the subscription `name` in this log's [`store`](Self::store): seek or

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
-    ClaimHistory, ConsumerBuilder, ControlStore, Error, ErrorKind, Key, Leaseholder, Log, LogId,
-    MemberStatus, OffsetStore, PartitionId, Position, Producer, Record, Records,
+    BackendParts, ClaimHistory, ConsumerBuilder, ControlStore, Error, ErrorKind, Key, Leaseholder,
+    Log, LogId, MemberStatus, OffsetStore, PartitionId, Position, Producer, Record, Records,
     SubscriptionOffsets, TransactionalStore,
 };
 use sqlx::PgConnection;
@@ -133,22 +133,23 @@ impl PostgresLog {
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let Handle { shared, home, members, lease, .. } = &*self.handle;
         let (name, seen) = (name.into(), Arc::clone(shared));
-        let controls = Arc::new(PostgresControls::new(Arc::clone(shared), Arc::clone(&name)));
+        let controls = PostgresControls::new(Arc::clone(shared), Arc::clone(&name));
         let claims = Arc::new(Claims::new(move || (seen.id, seen.tick())));
         let (source, of_source) = (self.clone(), Arc::clone(&claims));
         let builder = ConsumerBuilder::new(name, self.clone(), self.store().with_claims(&claims))
             .transactions(move |logs| source.transactions(logs, of_source));
-        // Logs of one schema share their store, so an added log needs no copy of the progress.
-        let builder = builder.own_stores(|_| None).shares_store(|first, added| {
-            Self::of(first)
-                .zip(Self::of(added))
-                .is_some_and(|(a, b)| a.handle.home == b.handle.home)
-        });
-        let source = self.clone();
-        let builder = builder.home("database and schema", move |log| source.is_beside(log));
         let membership = members.membership(*lease, Arc::clone(&claims));
-        let history = ConsumerHistory { db: shared.db.clone(), home: home.clone(), claims };
-        builder.membership(membership).with_history(Arc::new(history)).with_control_store(controls)
+        let source = self.clone();
+        let parts = BackendParts::new()
+            .controls(controls)
+            .server("database and schema", move |log| source.is_beside(log))
+            .history(ConsumerHistory { db: shared.db.clone(), home: home.clone(), claims })
+            // Logs of one schema share their store, so an added log needs no copy of the progress.
+            .own_store(|first, added| {
+                let logs = Self::of(first).zip(Self::of(added));
+                logs.is_some_and(|(first, added)| first.handle.home == added.handle.home)
+            });
+        builder.membership(membership).backend(parts)
     }
 
     pub(crate) fn with_fence(&self, fence: Fence) -> Self {

@@ -42,7 +42,7 @@ impl PostgresLog {
             let builder = self.subscribe(Arc::clone(setup.subscription()));
             let parked =
                 self.park_log(&Role::Parked.log_name(setup.subscription()), &mut setup).await?;
-            Ok(builder.for_production(setup.finish(parked)?))
+            Ok(builder.with_checked_park_log(setup.finish(parked)?))
         })
     }
 

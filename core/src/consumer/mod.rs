@@ -27,7 +27,7 @@ mod worker;
 
 #[cfg(feature = "serde")]
 pub use api::ConsumerSettings;
-pub use api::{Bulk, BulkOutcome};
+pub use api::{BackendParts, Bulk, BulkOutcome};
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, ExtensionHandle, Handle};
 pub use api::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use api::{LiveSeek, LiveSkip};

@@ -96,15 +96,28 @@ pub async fn controls_in_log(log: Arc<dyn Log>, subscription: &str) -> Result<Ve
     Ok(decode_controls(&ControlLog::new(log, subscription).load().await?))
 }
 
-/// Keeps a small map for one subscription. Its names and values are printable ASCII. Not a public API.
+/// Keeps a small map for one subscription: its stored pauses and limits, and the turns that members hand over. The names
+/// and values are printable ASCII, and all members must see the same map.
+///
+/// A backend offers one with [`BackendParts::controls`](crate::BackendParts::controls). The futures of its methods may be
+/// dropped at any time.
 #[async_trait]
 pub trait ControlStore: Send + Sync {
     /// The map, with every change that was stored before the call.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
     async fn load(&self) -> Result<BTreeMap<String, String>, Error>;
 
     /// Durably sets or removes one entry, and leaves the others alone.
+    ///
+    /// # Errors
+    /// If the store cannot be written. The change may have been stored, and the call can be repeated.
     async fn put(&self, name: &str, value: Option<&str>) -> Result<(), Error>;
 
     /// Like [`Log::changed`](crate::Log::changed). It may return although the map has not changed.
+    ///
+    /// # Errors
+    /// If the store cannot be reached.
     async fn changed(&self, seen: Version) -> Result<Version, Error>;
 }

@@ -3,12 +3,12 @@
 //! Only the first record of such a group names its predecessor. If that record is passed, the next ones do not wait.
 
 use super::access::Access;
+use crate::Error;
 use crate::dead_letter::read_next;
 use crate::log::{Chunk, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
 use crate::sorted_map::SortedMap;
 use crate::types::{IsolatedProgress, Offset, Partition, Progress};
-use crate::{Error, ErrorKind};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
                              position, or leave one member running and repeat the seek for all partitions";

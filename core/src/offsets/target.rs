@@ -59,7 +59,8 @@ impl fmt::Display for SeekTo {
             Self::Offset(offset) => write!(f, "{offset}"),
             Self::Time(time) => {
                 let millis = time.as_millis().clamp(0, jiff::Timestamp::MAX.as_millisecond());
-                let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
+                let time =
+                    jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
                 let digits = if time.subsec_millisecond() == 0 { 0 } else { 3 };
                 write!(f, "{time:.digits$}")
             }

@@ -91,7 +91,8 @@ pub struct ProducerBuilder {
 impl ProducerBuilder {
     /// Sets how records without a key are handled. The default is [`AbsentKey::Reject`].
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
-        self.absent_key = if matches!(policy, AbsentKey::Fail) { AbsentKey::Reject } else { policy };
+        self.absent_key =
+            if matches!(policy, AbsentKey::Fail) { AbsentKey::Reject } else { policy };
         self
     }
 
@@ -427,7 +428,9 @@ impl Producer {
             (None, AbsentKey::Spread) => {
                 self.shared.next_spread.fetch_add(1, Ordering::Relaxed) % count
             }
-            (None, AbsentKey::Serial | AbsentKey::Reject | AbsentKey::Fail) => info.router.route(b"", count),
+            (None, AbsentKey::Serial | AbsentKey::Reject | AbsentKey::Fail) => {
+                info.router.route(b"", count)
+            }
         })
     }
 }

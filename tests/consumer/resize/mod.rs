@@ -23,7 +23,7 @@ use procession::{
     Policy, Position, Producer, Record, Retry, SeekTo, Start, Summary, Turn, Version, Want,
     Warning, router,
 };
-use procession_memory::{MemoryLog, MemoryStore};
+use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
 use procession_testkit::CountAttempts;
 

@@ -216,7 +216,7 @@ fn park_when_full_parks_the_keys_that_hold_up_a_batch() {
 #[test]
 fn settings_that_do_not_reach_the_executor_are_refused() {
     let builder = || setup(SlotsOptions::new(), 1, 1).1;
-    builder().absent_key(AbsentKey::Serial).build().unwrap();
+    drop(builder().absent_key(AbsentKey::Serial).build().unwrap());
     for (builder, setting) in [
         (builder().budget(Budget::new(100, 1 << 20)), "`budget`"),
         (builder().isolated_groups_max(10), "`isolated_groups_max`"),

@@ -249,7 +249,7 @@ pub(super) fn run(scenario: Scenario, interface: Interface) -> Outcome {
     let sleep = |seconds| world.sleep(Duration::from_secs_f64(seconds));
     let member = || {
         let mut builder = (log.subscribe("test").runtime(world.clone()).seed(1))
-            .for_production(parked.clone())
+            .with_checked_park_log(parked.clone())
             .controls(controls.clone())
             .commit_every(Duration::from_secs(10))
             .workers(if interface == Interface::Workers { 4 } else { 1 })

@@ -136,7 +136,9 @@ pub(crate) fn configure(
     member: Member,
 ) -> ConsumerBuilder {
     let builder = builder
-        .with_control_store(Arc::new(store::Store::new(world, member)))
+        .backend(
+            procession::backend::BackendParts::new().controls(store::Store::new(world, member)),
+        )
         .observer(watch::Watcher::new(world, member));
     if has_setting(&world.scenario, member) {
         builder.hand_over_after(HAND_OVER_AFTER)

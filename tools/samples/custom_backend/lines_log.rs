@@ -1,6 +1,7 @@
 //! The log: one text file per partition, with an in-memory index of line positions.
 
 use std::fs::{File, OpenOptions};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -51,15 +52,17 @@ impl LinesLog {
         let open = || Error::new(ErrorKind::Unavailable, "open a lines log").at_path(folder);
         let count = NonZeroU32::new(partitions)
             .ok_or_else(|| Error::new(ErrorKind::Config, "open a lines log with 0 partitions"))?;
+        std::fs::create_dir_all(folder).map_err(|error| open().caused_by(error))?;
         let partitions = (0..partitions)
             .map(|p| Lines::open(&folder.join(format!("{p}.tsv"))))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| open().caused_by(error))?;
         let times = partitions.iter().filter_map(|lines| lines.starts.last());
         let last_time = times.map(|(_, time)| *time).max().unwrap_or_default();
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let info = LogInfo {
             // A real log generates this at random when it is created, and stores it.
-            uuid: LogUuid::from_u128(0x006c_696e_6573_5f6c_6f67),
+            uuid: LogUuid::from_u128(hasher.hash_one(folder).into()),
             name: folder.display().to_string(),
             partitions: count,
             routing: RoutingEpoch::new(1),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use procession_core::{
-    ConsumerBuilder, Error, ErrorKind, OffsetStore, Producer, SubscriptionOffsets,
+    BackendParts, ConsumerBuilder, Error, ErrorKind, OffsetStore, Producer, SubscriptionOffsets,
 };
 
 use super::controls::FileControls;
@@ -103,10 +103,11 @@ impl FileLog {
     /// [share](crate::OpenOptions::shared) the log.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let name = name.into();
-        let controls = Arc::new(FileControls::new(self, &name));
-        let builder = ConsumerBuilder::new(name, self.clone(), self.store())
-            .own_stores(own_store)
-            .with_control_store(controls);
+        let parts = BackendParts::new()
+            .controls(FileControls::new(self, &name))
+            .own_store(|_, _| false)
+            .copies_progress(own_store);
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store()).backend(parts);
         match self.backend() {
             Backend::Local(log) => builder.membership(log.handles.membership.clone()),
             Backend::Shared(log) => builder.membership(log.membership()),

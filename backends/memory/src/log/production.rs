@@ -16,11 +16,10 @@ impl MemoryLog {
     /// Parked keys and stored controls last as long as this log, so a second call tests a restart.
     ///
     /// # Cancel safety
-    /// Cancel safe: it never waits.
+    /// Cancel safe: the call can be repeated.
     ///
     /// # Errors
-    /// [`Config`](procession_core::ErrorKind::Config) if no consumer accepts the name.
-    #[expect(clippy::unused_async, reason = "a test calls it as the service calls that of its log")]
+    /// [`Config`](procession_core::ErrorKind::Config) if no consumer accepts the name, or the park log holds other records.
     pub async fn subscribe_for_production(
         &self,
         name: impl Into<Arc<str>>,
@@ -28,7 +27,7 @@ impl MemoryLog {
         let name = Arc::clone(Setup::new(name)?.subscription());
         let controls = self.own_log(Role::Controls, &name);
         let parked = self.park_log(&name);
-        Ok(self.subscribe(name).for_production(parked).controls(controls))
+        self.subscribe(name).controls(controls).for_production(parked).await
     }
 
     /// The park log that [`subscribe_for_production`](Self::subscribe_for_production) uses for this subscription. Pass

@@ -19,13 +19,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// For a backend whose store and membership end the claims of a lost history. Replacing either undoes it.
-    pub fn with_history(mut self, history: Arc<dyn ClaimHistory>) -> Self {
-        self.options.history = Some(history);
-        self
-    }
-
-    /// The value of [`with_history`](Self::with_history).
+    /// The history of the backend, unless its store or its membership was replaced.
     #[must_use]
     pub fn history(&self) -> Option<Arc<dyn ClaimHistory>> {
         self.options.history.clone()

@@ -1,11 +1,10 @@
 //! Chains, and the hash table that finds them by key.
 
-
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
-use crate::random::random_u64;
 use crate::executor::Hold;
+use crate::random::random_u64;
 use crate::types::{GroupKey, PartitionId};
 
 use super::entries::NIL;

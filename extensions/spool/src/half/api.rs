@@ -111,7 +111,9 @@ impl Admission {
             );
             return Err((ErrorKind::TooLarge, hint));
         }
-        if message.record.key().is_none() && matches!(self.absent_key, AbsentKey::Reject | AbsentKey::Fail) {
+        if message.record.key().is_none()
+            && matches!(self.absent_key, AbsentKey::Reject | AbsentKey::Fail)
+        {
             let hint = "the record has no key; allow keyless records with `absent_key`";
             return Err((ErrorKind::Unsupported, hint.to_owned()));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ConsumerBuilder;
 use crate::Error;
-use crate::controls::{CommitCopies, ControlLog, ControlStore, ExpiringStore, Expiry};
+use crate::controls::{CommitCopies, ControlLog, Expiry};
 use crate::log::Log;
 
 /// # Stored controls
@@ -21,20 +21,6 @@ impl ConsumerBuilder {
     /// [`build`](Self::build) refuses a log with a time or size limit, and one that the subscription uses otherwise.
     pub fn controls(mut self, log: impl Log + 'static) -> Self {
         self.control_log = Some(Arc::new(log));
-        self
-    }
-
-    /// For a backend that stores controls itself. Not a public API.
-    #[doc(hidden)]
-    pub fn with_control_store(mut self, store: Arc<dyn ControlStore>) -> Self {
-        self.options.controls = Some(store);
-        self
-    }
-
-    /// For a backend whose own store lets commits expire. Not a public API.
-    #[doc(hidden)]
-    pub fn with_expiring_store(mut self, store: Arc<dyn ExpiringStore>) -> Self {
-        self.options.expiring_store = Some(store);
         self
     }
 

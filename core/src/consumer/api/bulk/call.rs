@@ -4,9 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use crate::production::{CANCEL_AFTER, TURN_TIMEOUT};
 use crate::{BoxFuture, Failure, Runtime, Timer};
+use futures::FutureExt;
 
 use super::outcome::Results;
 

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use crate::{BoxFuture, Failure, GroupKey, Runtime, Timer, Turn, TurnId};
+use futures::FutureExt;
 
+use super::Bulk;
 use super::call::Call;
 use super::limits::{LINGER, Limits};
 use super::link::Link;
 use super::outcome::{BulkOutcome, results_of};
 use super::queue::{PartId, Queue, Step, Ticket};
-use super::Bulk;
 
 const WARN_EVERY: Duration = Duration::from_secs(30);
 /// How many bulks in a row must linger in vain before that is reported.

@@ -17,15 +17,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, select};
-use futures::{FutureExt, StreamExt};
 use crate::production::TURN_TIMEOUT;
 use crate::{BoxError, Consumer, Error, ErrorKind, Summary, Turn};
+use futures::future::{Either, select};
+use futures::{FutureExt, StreamExt};
 
 use self::driver::{Driver, SizeOf};
-pub use self::outcome::BulkOutcome;
 use self::limits::{CALLS, LINGER, Limits};
 use self::link::Link;
+pub use self::outcome::BulkOutcome;
 
 /// The turns of a window start together, so their call waits only for a pause this long between two of them.
 const WINDOW_LINGER: Duration = Duration::from_millis(20);

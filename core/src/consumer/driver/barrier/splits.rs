@@ -288,7 +288,10 @@ impl Pass<'_> {
             for place in places {
                 if !self.views.contains_key(&place.partition) {
                     let id = PartitionId::new(self.survey.log, place.partition);
-                    self.views.insert(place.partition, read_view(self.engine, id, &mut HashMap::new()).await?);
+                    self.views.insert(
+                        place.partition,
+                        read_view(self.engine, id, &mut HashMap::new()).await?,
+                    );
                 }
                 if self.views[&place.partition].has_finished(&sighting.group, place.last_offset) {
                     self.survey.splits.forget(sighting, place.partition);
@@ -338,4 +341,3 @@ async fn first_unfinished(engine: &Engine, id: PartitionId) -> Result<Offset, Er
     };
     Ok(engine.log(id).end(id.partition, start).await?.unwrap_or_default())
 }
-

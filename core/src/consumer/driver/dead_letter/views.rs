@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::claim::check_held_logs;
+use crate::Error;
 use crate::consumer::driver::overflow;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{EarlierLetters, View};
 use crate::dead_letter::HeldGroups;
 use crate::store::Key;
 use crate::types::{LogId, Offset, Partition, PartitionId, Progress};
-use crate::{Error, ErrorKind};
 
 /// Reads the held groups of the partitions that had records before the log's last resize, `except` one.
 pub(crate) async fn read_earlier(

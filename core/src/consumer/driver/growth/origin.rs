@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::{join_all, select};
 
 use super::follows;
+use crate::Error;
 use crate::consumer::driver::wait::{retry, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -23,7 +24,6 @@ use crate::sync::{Mutex, lock};
 use crate::types::{
     GrowthMark, GrowthPhase, LogId, LogUuid, Offset, Partition, PartitionId, Progress,
 };
-use crate::{Error, ErrorKind};
 
 /// The lowest partitions are sampled, because they are the oldest.
 const SAMPLED_PARTITIONS: u32 = 4;

@@ -55,7 +55,7 @@ impl Overdue {
 
 impl Queue {
     /// The part's call is overdue, and runs on.
-    pub(in crate::bulk) fn set_overdue(&mut self, id: PartId) {
+    pub(in crate::consumer::api::bulk) fn set_overdue(&mut self, id: PartId) {
         let part = &mut self.parts[id.0];
         part.stage = Stage::Overdue;
         let key = part.lane.clone();
@@ -78,7 +78,7 @@ impl Queue {
     }
 
     /// The overdue call that must be dropped before the call of this part is polled. Its turns go on waiting.
-    pub(in crate::bulk) fn take_surplus(&mut self, id: PartId) -> Option<PartId> {
+    pub(in crate::consumer::api::bulk) fn take_surplus(&mut self, id: PartId) -> Option<PartId> {
         let key = &self.parts[id.0].lane;
         let is_of_lane = |it: &PartId| self.parts[it.0].lane == *key;
         let in_lane =
