@@ -128,7 +128,6 @@ struct Inner {
 }
 
 /// What the refusal of a record is due to.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
     /// Set the record aside.
@@ -164,18 +163,20 @@ impl Error {
         self.edit(|e| (e.hint, e.remedy) = (Some(hint.into()), None))
     }
 
-    /// Ends the hint with the name of a remedy. Call it after [`with_hint`](Self::with_hint).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_remedy(self, remedy: Remedy) -> Self {
-        self.edit(|e| e.remedy = Some(remedy))
+    crate::internal! {
+        /// Ends the hint with the name of a remedy. Call it after [`with_hint`](Self::with_hint).
+        #[must_use]
+        pub fn with_remedy(self, remedy: Remedy) -> Self {
+            self.edit(|e| e.remedy = Some(remedy))
+        }
     }
 
-    /// The remedy that ends the hint.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn remedy(&self) -> Option<Remedy> {
-        self.0.remedy
+    crate::internal! {
+        /// The remedy that ends the hint.
+        #[must_use]
+        pub fn remedy(&self) -> Option<Remedy> {
+            self.0.remedy
+        }
     }
 
     /// Adds the affected group.
@@ -231,22 +232,24 @@ impl Error {
         matches!(self.kind(), ErrorKind::Full | ErrorKind::Timeout | ErrorKind::Unavailable)
     }
 
-    /// Says of a refusal that no other record of the batch has caused it. For backends.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_record(self) -> Self {
-        self.edit(|e| e.is_of_record = true)
+    crate::internal! {
+        /// Says of a refusal that no other record of the batch has caused it. For backends.
+        #[must_use]
+        pub fn of_record(self) -> Self {
+            self.edit(|e| e.is_of_record = true)
+        }
     }
 
-    /// Interprets the error of a refused record.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn blame(&self, was_sent_alone: bool) -> Blame {
-        use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
-        match (self.kind(), was_sent_alone || self.0.is_of_record) {
-            (TooLarge | Corrupt | Config | Unsupported, true) => Blame::Record,
-            (TooLarge | Corrupt | Config | Unsupported, false) => Blame::Batch,
-            _ => Blame::Other,
+    crate::internal! {
+        /// Interprets the error of a refused record.
+        #[must_use]
+        pub fn blame(&self, was_sent_alone: bool) -> Blame {
+            use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
+            match (self.kind(), was_sent_alone || self.0.is_of_record) {
+                (TooLarge | Corrupt | Config | Unsupported, true) => Blame::Record,
+                (TooLarge | Corrupt | Config | Unsupported, false) => Blame::Batch,
+                _ => Blame::Other,
+            }
         }
     }
 

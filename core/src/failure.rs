@@ -283,23 +283,26 @@ impl Failure {
         self.postponed.is_some()
     }
 
-    /// For the protocol of worker processes.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn postpones_tenant(&self) -> bool {
-        matches!(self.postponed, Some(Postponed::Tenant))
+    crate::internal! {
+        /// For the protocol of worker processes.
+        #[must_use]
+        pub const fn postpones_tenant(&self) -> bool {
+            matches!(self.postponed, Some(Postponed::Tenant))
+        }
     }
 
-    /// For HTTP push: the connection broke, or a gateway answered. Two keys in a row with this mark are an outage.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn unanswered(mut self) -> Self {
-        self.symptoms.is_unanswered = true;
-        self
+    crate::internal! {
+        /// For HTTP push: the connection broke, or a gateway answered. Two keys in a row with this mark are an outage.
+        #[must_use]
+        pub const fn unanswered(mut self) -> Self {
+            self.symptoms.is_unanswered = true;
+            self
+        }
     }
 
     /// For HTTP push: adds text that may repeat the payload, such as a response's body. Only the record's dead letter
     /// gets it, in [`Letter::detail`](crate::Letter::detail).
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn with_detail(self, detail: String) -> Self {
@@ -315,6 +318,7 @@ impl Failure {
 
     /// For HTTP push: postpones a record that may crash the service. The group's status shows `reason`, the retry time
     /// limit keeps running, and [`Handle::retry_blocked`](crate::Handle::retry_blocked) ends the wait.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn postpone_suspect(reason: &str, delay: Duration) -> Self {
@@ -408,70 +412,75 @@ impl Failure {
 }
 
 /// For `Bulk` and the protocol of worker processes.
-#[doc(hidden)]
 impl Failure {
-    /// The success of a turn that was cut to its first `records`. The others run next.
-    #[must_use]
-    pub fn partly_done(records: u32) -> Self {
-        Self { postponed: Some(Postponed::Rest), ..Self::postpone(Duration::ZERO) }
-            .after_first(records)
+    crate::internal! {
+        /// The success of a turn that was cut to its first `records`. The others run next.
+        #[must_use]
+        pub fn partly_done(records: u32) -> Self {
+            Self { postponed: Some(Postponed::Rest), ..Self::postpone(Duration::ZERO) }
+                .after_first(records)
+        }
     }
 
     /// Whether the contents of a record are known to be the cause.
     #[must_use]
-    pub const fn is_of_record(&self) -> bool {
+    pub(crate) const fn is_of_record(&self) -> bool {
         self.symptoms.is_of_record
     }
 
     /// Returns a turn to the consumer, because the call that it shared has failed. Its record still counts as untried.
     #[must_use]
-    pub fn with_bulk(reason: &str, delay: Duration, holds_tenant: bool) -> Self {
+    pub(crate) fn with_bulk(reason: &str, delay: Duration, holds_tenant: bool) -> Self {
         let postponed = Some(Postponed::WithBulk { holds_tenant });
         Self { postponed, ..Self::transient(reason).retry_after(delay) }
     }
 
-    /// A transient failure that stops the consumer at the last attempt, whatever the policy is.
-    pub fn bug(error: impl Into<BoxError>) -> Self {
-        Self {
-            symptoms: Symptoms { is_bug: true, ..Symptoms::default() },
-            ..Self::transient(error)
+    crate::internal! {
+        /// A transient failure that stops the consumer at the last attempt, whatever the policy is.
+        pub fn bug(error: impl Into<BoxError>) -> Self {
+            Self {
+                symptoms: Symptoms { is_bug: true, ..Symptoms::default() },
+                ..Self::transient(error)
+            }
         }
     }
 
     /// Undoes [`after_first`](Self::after_first).
     #[must_use]
-    pub const fn of_whole_turn(mut self) -> Self {
+    pub(crate) const fn of_whole_turn(mut self) -> Self {
         self.done = None;
         self
     }
 
-    /// Whether [`after_first`](Self::after_first) was called.
-    #[must_use]
-    pub const fn names_record(&self) -> bool {
-        self.done.is_some()
+    crate::internal! {
+        /// Whether [`after_first`](Self::after_first) was called.
+        #[must_use]
+        pub const fn names_record(&self) -> bool {
+            self.done.is_some()
+        }
     }
 
     /// See [`timed_out`](Self::timed_out).
     #[must_use]
-    pub const fn is_timeout(&self) -> bool {
+    pub(crate) const fn is_timeout(&self) -> bool {
         self.symptoms.is_timeout
     }
 
     /// Whether it says more about the dependency than about a record.
     #[must_use]
-    pub const fn shows_outage(&self) -> bool {
+    pub(crate) const fn shows_outage(&self) -> bool {
         self.is_unavailable() || self.is_unanswered() || self.is_timeout()
     }
 
     /// See [`unanswered`](Self::unanswered).
     #[must_use]
-    pub const fn is_unanswered(&self) -> bool {
+    pub(crate) const fn is_unanswered(&self) -> bool {
         self.symptoms.is_unanswered
     }
 
     /// See [`bug`](Self::bug).
     #[must_use]
-    pub const fn is_bug(&self) -> bool {
+    pub(crate) const fn is_bug(&self) -> bool {
         self.symptoms.is_bug
     }
 

@@ -51,7 +51,6 @@ pub type Appended = Result<(), (Blame, Error)>;
 
 impl Outcome {
     /// What [`Page::settle`] needs to know.
-    #[doc(hidden)]
     pub fn blame(self, was_sent_alone: bool) -> Appended {
         match self {
             Self::Stored(_) => Ok(()),

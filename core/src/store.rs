@@ -264,8 +264,7 @@ pub trait Fence: Send + Sync {
     /// [retryable](Error::is_retryable) error or an unknown outcome, and stops on any other error.
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error>;
 
-    /// False for a fence that only raises epochs, and rejects no write.
-    #[doc(hidden)]
+    /// Whether the sink rejects the writes of older epochs; true by default. Return `false` if it only keeps the epochs.
     fn rejects(&self) -> bool {
         true
     }

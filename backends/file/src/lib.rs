@@ -14,11 +14,21 @@
 //!  folder:  meta   lock   .socket   00000000000000000001.seg (.idx)   …   spare.seg
 //!           progress.a   progress.b   checkpoint   clean-shutdown   quarantine/
 //! ```
-//!
-//! All I/O goes through [`disk::Disk`], and the workers can be stepped without threads ([`Steps`]),
-//! so simulations run the production code.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(feature = "_internal"),
+    allow(
+        dead_code,
+        unnameable_types,
+        unreachable_pub,
+        unused_imports,
+        reason = "the other crates of procession use more"
+    )
+)]
+// All I/O goes through `disk::Disk`, and the workers can be stepped without threads, so simulations run the production
+// code.
+//
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
 // < `progress` < `append` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.
@@ -27,7 +37,11 @@
 mod api;
 mod append;
 mod controls;
+#[cfg(feature = "_internal")]
+#[doc(hidden)]
 pub mod disk;
+#[cfg(not(feature = "_internal"))]
+mod disk;
 mod errors;
 mod format;
 #[cfg(all(test, procession_shuttle))]
@@ -59,6 +73,8 @@ pub use api::members::Member;
 #[cfg(unix)]
 pub use api::options::SharedOptions;
 pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
+#[cfg(feature = "_internal")]
+#[doc(hidden)]
 pub use api::steps::{Crew, Steps};
 pub use api::store::FileStore;
 pub use api::store_snapshot::StoreSnapshot;

@@ -1,6 +1,16 @@
 //! PostgreSQL as a backend of procession: a log, an offset store and a membership on your own sqlx pool.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(feature = "_internal"),
+    allow(
+        dead_code,
+        unnameable_types,
+        unreachable_pub,
+        unused_imports,
+        reason = "the other crates of procession use more"
+    )
+)]
 
 mod api;
 mod controls;
@@ -15,8 +25,11 @@ mod options;
 mod per_pool;
 mod production;
 mod schema;
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 pub mod setup;
+#[cfg(not(feature = "_internal"))]
+mod setup;
 mod store;
 mod transactions;
 mod url;

@@ -125,6 +125,7 @@ impl PostgresOptions {
     }
 
     /// Like `must_exist`, but it upgrades no tables, so appends may fail. For the reading commands of the CLI.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub const fn keep_schema(mut self) -> Self {
         self.keeps_schema = true;

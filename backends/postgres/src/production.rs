@@ -46,50 +46,53 @@ impl PostgresLog {
         })
     }
 
-    /// Returns the park log `name` beside this source, unless it may not be created. For the CLI.
-    #[doc(hidden)]
-    pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
-        let source = self.info();
-        if name == source.name {
-            return Err(setup.name_is_taken(name));
-        }
-        // In this order, because another replica may create the log and park a key in between.
-        let past = Past::read(&self.store(), self, setup.subscription()).await?;
-        let location = self.url_of(name);
-        let log = match self.open_beside(name, |options| options.must_exist()).await {
-            Ok(log) => {
-                setup.add(Role::Parked, name);
-                log
+    procession_core::internal! {
+        /// Returns the park log `name` beside this source, unless it may not be created. For the CLI.
+        pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
+            let source = self.info();
+            if name == source.name {
+                return Err(setup.name_is_taken(name));
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let command = format!("procession create {}", shell_word(&location));
-                if !setup.may_create(Role::Parked, name, past, &command) {
-                    return Ok(None);
+            // In this order, because another replica may create the log and park a key in between.
+            let past = Past::read(&self.store(), self, setup.subscription()).await?;
+            let location = self.url_of(name);
+            let log = match self.open_beside(name, |options| options.must_exist()).await {
+                Ok(log) => {
+                    setup.add(Role::Parked, name);
+                    log
                 }
-                let bytes = source.record_bytes_max;
-                let log = self
-                    .open_beside(name, |it| {
-                        it.record_bytes_max(bytes).retain_for(LETTERS_RETAIN_FOR)
-                    })
-                    .await?;
-                setup.add_created(Role::Parked, name, past);
-                log
-            }
-            Err(error) => return Err(error),
-        };
-        setup.check_content(name, &log).await;
-        setup.check_retention(&location, log.cleanup_policy());
-        setup.check_size(&log, self);
-        Ok(Some(log))
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    let command = format!("procession create {}", shell_word(&location));
+                    if !setup.may_create(Role::Parked, name, past, &command) {
+                        return Ok(None);
+                    }
+                    let bytes = source.record_bytes_max;
+                    let log = self
+                        .open_beside(name, |it| {
+                            it.record_bytes_max(bytes).retain_for(LETTERS_RETAIN_FOR)
+                        })
+                        .await?;
+                    setup.add_created(Role::Parked, name, past);
+                    log
+                }
+                Err(error) => return Err(error),
+            };
+            setup.check_content(name, &log).await;
+            setup.check_retention(&location, log.cleanup_policy());
+            setup.check_size(&log, self);
+            Ok(Some(log))
+        }
     }
 
     /// Opens the log `name` beside this one. It creates and migrates nothing. For the removal of a subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn existing_sibling(&self, name: &str) -> Result<Self, Error> {
         self.open_beside(name, PostgresOptions::keep_schema).await
     }
 
     /// Deletes this log with its records, which only the owner of the tables may do. For the removal of a subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn delete(self) -> Result<(), Error> {
         let shared = &self.handle.shared;
@@ -99,6 +102,7 @@ impl PostgresLog {
     }
 
     /// The stored pauses and limits of a subscription. For the CLI.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn stored_controls(&self, subscription: &str) -> Result<Vec<Control>, Error> {
         let controls = PostgresControls::new(Arc::clone(&self.handle.shared), subscription.into());

@@ -275,26 +275,27 @@ impl Letters {
         Self { only: Some(name.into()), ..self.clone() }
     }
 
-    /// Fails if these origins have several subscriptions. Call it before a series of commands for entries of
-    /// [`list`](Self::list).
-    #[doc(hidden)]
-    pub fn check_one_subscription<'a>(
-        &self,
-        origins: impl IntoIterator<Item = &'a Key>,
-    ) -> Result<(), Error> {
-        let names: BTreeSet<_> = origins.into_iter().map(|origin| &*origin.subscription).collect();
-        if names.len() < 2 {
-            return Ok(());
+    crate::internal! {
+        /// Fails if these origins have several subscriptions. Call it before a series of commands for entries of
+        /// [`list`](Self::list).
+        pub fn check_one_subscription<'a>(
+            &self,
+            origins: impl IntoIterator<Item = &'a Key>,
+        ) -> Result<(), Error> {
+            let names: BTreeSet<_> = origins.into_iter().map(|origin| &*origin.subscription).collect();
+            if names.len() < 2 {
+                return Ok(());
+            }
+            let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+            let operation = format!("change dead letters in log \"{}\"", self.log.info().name);
+            let hint = format!(
+                "the selected records belong to the subscriptions {}; nothing was changed; choose one with",
+                names.join(" and ")
+            );
+            Err(Error::new(ErrorKind::Config, operation)
+                .with_hint(hint)
+                .with_remedy(Remedy::OneSubscription))
         }
-        let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
-        let operation = format!("change dead letters in log \"{}\"", self.log.info().name);
-        let hint = format!(
-            "the selected records belong to the subscriptions {}; nothing was changed; choose one with",
-            names.join(" and ")
-        );
-        Err(Error::new(ErrorKind::Config, operation)
-            .with_hint(hint)
-            .with_remedy(Remedy::OneSubscription))
     }
 
     /// A view in which lists, keys and commands for all groups cover only this
@@ -513,6 +514,7 @@ impl Letters {
     }
 
     /// Returns the unfinished letter at a position of this log, like [`show`](Self::show). For the CLI.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn letter_at(&self, place: (Partition, Offset)) -> Result<Option<Letter>, Error> {
         let (partition, at) = place;

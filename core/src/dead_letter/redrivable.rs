@@ -77,14 +77,15 @@ impl Letters {
         if hints.is_empty() { Ok(()) } else { Err(self.refused_redrive(hints.join("\n"))) }
     }
 
-    /// Fails if a consumer has found that another client committed past one of these groups. Call it before a series of
-    /// redrives, so that a refusal comes before the first write.
-    #[doc(hidden)]
-    pub fn check_order<'a>(
-        &self,
-        groups: impl IntoIterator<Item = &'a GroupLetters>,
-    ) -> Result<(), Error> {
-        self.refuse_passed(groups.into_iter().filter_map(|it| it.passed))
+    crate::internal! {
+        /// Fails if a consumer has found that another client committed past one of these groups. Call it before a series of
+        /// redrives, so that a refusal comes before the first write.
+        pub fn check_order<'a>(
+            &self,
+            groups: impl IntoIterator<Item = &'a GroupLetters>,
+        ) -> Result<(), Error> {
+            self.refuse_passed(groups.into_iter().filter_map(|it| it.passed))
+        }
     }
 
     pub(super) fn refuse_passed(

@@ -124,10 +124,11 @@ impl Turn {
         self.log = log;
     }
 
-    /// Sets the serial number of the [`fencing_token`](Self::fencing_token), for lease servers and tests.
-    #[cfg_attr(not(procession_api), doc(hidden))]
-    pub const fn set_lease(&mut self, serial: Option<NonZeroU64>) {
-        self.lease = serial;
+    crate::internal! {
+        /// Sets the serial number of the [`fencing_token`](Self::fencing_token), for lease servers and tests.
+        pub const fn set_lease(&mut self, serial: Option<NonZeroU64>) {
+            self.lease = serial;
+        }
     }
 
     pub(crate) fn set_emitter(&mut self, emitter: Arc<Emitter>) {
@@ -135,9 +136,8 @@ impl Turn {
     }
 
     /// Counts the records behind the head as unread from now on. Call it just before the handler gets the turn.
-    #[doc(hidden)]
     #[inline]
-    pub fn watch_reads(&mut self) {
+    pub(crate) fn watch_reads(&mut self) {
         if self.record_count() > 1 {
             self.is_rest_read.get_or_insert_default().store(false, Relaxed);
         }
@@ -157,6 +157,7 @@ impl Turn {
 
     /// The turns for a handler that must get through all records: this one, and then each further record alone, if the
     /// handler has read only the head. Take the next when the previous one has succeeded.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn until_read(mut self) -> impl Iterator<Item = Self> {
         self.watch_reads();
@@ -183,9 +184,8 @@ impl Turn {
     }
 
     /// Keeps only the first `count` records, at least one. The others run again after the turn ends.
-    #[doc(hidden)]
     #[must_use]
-    pub fn into_first(mut self, count: usize) -> Self {
+    pub(crate) fn into_first(mut self, count: usize) -> Self {
         if let OneOrMany::Many(many) = &mut self.records {
             many.truncate(count);
         }

@@ -16,6 +16,7 @@ const ABSENT: Offset = Offset::new(u64::MAX);
 impl SubscriptionOffsets {
     /// Whether the subscription has moved to a custom store, and has not run with the log's own since. That remains
     /// so when its progress in the log is deleted. For the removal of a subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn has_custom_store(&self) -> Result<bool, Error> {
         let access = &self.0;

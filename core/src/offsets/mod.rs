@@ -87,6 +87,7 @@ impl SubscriptionOffsets {
     }
 
     /// Declares that the store is the log's own, so that a subscription with a custom store is refused. For backends.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub const fn own_store(mut self) -> Self {

@@ -13,13 +13,14 @@ const GENERATED_HEADER: &str = "procession-generated-id";
 const PART_BYTES: usize = 16;
 
 /// For the outbox and the spool.
-#[doc(hidden)]
 impl Record {
     /// Gives a record its event id before `sender` stores it. An id that the application has chosen is kept.
     ///
     /// A generated id was copied from a consumed record, so other records may share it. It is replaced by one that
     /// also depends on the contents, and so is the same when the handler runs again.
     #[must_use]
+    #[cfg(feature = "_internal")]
+    #[doc(hidden)]
     pub fn with_own_event_id(self, sender: &str, new_id: impl FnOnce() -> String) -> Self {
         let id = match of(self.headers()) {
             None => new_id(),
@@ -29,21 +30,23 @@ impl Record {
         self.with_generated_event_id(id.as_bytes())
     }
 
-    /// Replaces the event id, and marks it as generated.
-    #[must_use]
-    pub fn with_generated_event_id(mut self, id: &[u8]) -> Self {
-        let is_id = |name: &str| name == EVENT_ID_HEADER || name == GENERATED_HEADER;
-        if self.headers().iter().any(|(name, _)| is_id(name)) {
-            let headers = self.take_headers();
-            let others = headers.iter().filter(|(name, _)| !is_id(name));
-            let others = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
-            let (key, payload) = self.take_key_and_payload();
-            self = Self::from_parts(key, payload, others, self.timestamp());
+    crate::internal! {
+        /// Replaces the event id, and marks it as generated.
+        #[must_use]
+        pub fn with_generated_event_id(mut self, id: &[u8]) -> Self {
+            let is_id = |name: &str| name == EVENT_ID_HEADER || name == GENERATED_HEADER;
+            if self.headers().iter().any(|(name, _)| is_id(name)) {
+                let headers = self.take_headers();
+                let others = headers.iter().filter(|(name, _)| !is_id(name));
+                let others = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
+                let (key, payload) = self.take_key_and_payload();
+                self = Self::from_parts(key, payload, others, self.timestamp());
+            }
+            let mut mark = [b'0'; 2 * PART_BYTES];
+            mark[..PART_BYTES].copy_from_slice(&end_of(id));
+            mark[PART_BYTES..].copy_from_slice(&checksum(&self));
+            self.with_header(EVENT_ID_HEADER, id).with_header(GENERATED_HEADER, mark)
         }
-        let mut mark = [b'0'; 2 * PART_BYTES];
-        mark[..PART_BYTES].copy_from_slice(&end_of(id));
-        mark[PART_BYTES..].copy_from_slice(&checksum(&self));
-        self.with_header(EVENT_ID_HEADER, id).with_header(GENERATED_HEADER, mark)
     }
 }
 

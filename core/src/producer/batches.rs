@@ -35,12 +35,14 @@ impl Producer {
     }
 
     /// Sends a batch of a [`Page`](crate::Page) in one append.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn send_undivided(&self, records: impl IntoIterator<Item = Record>) -> SendingMany {
         self.send_in_batches_of(Budget::MAX, &mut records.into_iter(), Caller::Async)
     }
 
     /// Whether one such append leaves no gap among records with the key of this one.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn sends_without_gaps(&self, record: &Record) -> bool {

@@ -70,11 +70,12 @@ impl Progress {
         })
     }
 
-    /// The time until which an earlier owner may run turns that it has handed over. Not a public API.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn handed_over_until(&self) -> Option<Timestamp> {
-        self.handovers().into_values().max()
+    crate::internal! {
+        /// The time until which an earlier owner may run turns that it has handed over. Not a public API.
+        #[must_use]
+        pub fn handed_over_until(&self) -> Option<Timestamp> {
+            self.handovers().into_values().max()
+        }
     }
 
     pub(crate) fn handovers(&self) -> HandoverMarks {
@@ -82,6 +83,7 @@ impl Progress {
     }
 
     /// Whether the last owner keeps the order when a Kafka topic gains partitions. Not a public API.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn follows_growth(&self) -> bool {

@@ -158,19 +158,21 @@ impl Record {
         if self.has_timestamp { Some(self.timestamp) } else { None }
     }
 
-    /// Says whether it is sent under [`AbsentKey::Serial`](crate::AbsentKey::Serial). For backends.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn with_serial(mut self, is_serial: bool) -> Self {
-        self.is_serial = is_serial;
-        self
+    crate::internal! {
+        /// Says whether it is sent under [`AbsentKey::Serial`](crate::AbsentKey::Serial). For backends.
+        #[must_use]
+        pub const fn with_serial(mut self, is_serial: bool) -> Self {
+            self.is_serial = is_serial;
+            self
+        }
     }
 
-    /// Whether it has no key and belongs in the partition of the empty key, also after a resize. For backends.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn is_serial(&self) -> bool {
-        self.is_serial && self.key.is_none()
+    crate::internal! {
+        /// Whether it has no key and belongs in the partition of the empty key, also after a resize. For backends.
+        #[must_use]
+        pub const fn is_serial(&self) -> bool {
+            self.is_serial && self.key.is_none()
+        }
     }
 
     /// The size of the key, payload and headers in bytes, as limits and budgets count it.

@@ -138,6 +138,7 @@ impl Admin {
     }
 
     /// Publishes the key format, and says which idle tenants exist. It is for the CLI, and is not stable.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn cli_hooks(
         mut self,
@@ -150,6 +151,7 @@ impl Admin {
     }
 
     /// Lists the members while the consumer is outside its subscription. It is for the CLI, and is not stable.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn cli_members(
         mut self,

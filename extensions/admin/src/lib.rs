@@ -131,6 +131,16 @@
 //! HTML. The browser keeps the token until the tab is closed.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(feature = "_internal"),
+    allow(
+        dead_code,
+        unnameable_types,
+        unreachable_pub,
+        unused_imports,
+        reason = "the other crates of procession use more"
+    )
+)]
 
 mod access;
 mod admin;
@@ -139,8 +149,11 @@ mod cli_hooks;
 mod consumers;
 mod health;
 mod letters;
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 pub mod messages;
+#[cfg(not(feature = "_internal"))]
+mod messages;
 mod page;
 mod params;
 mod peers;
@@ -151,8 +164,10 @@ mod server;
 mod tenants;
 
 pub use admin::Admin;
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 pub use letters::newest_errors;
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 pub use peers::call;
 pub use prometheus::{install_recorder, render_metrics};

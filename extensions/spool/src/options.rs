@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use procession_core::{AbsentKey, BoxFuture, Error, ErrorKind, Log, Partition, spawn_blocking};
-use procession_file::disk::{Disk, RealDisk};
+use procession_file::disk::RealDisk;
 
 use crate::half::finish_commits;
 use crate::spool::{QuotaDisk, Spool, Storage, claim_from_start};
@@ -68,7 +68,9 @@ impl SpoolOptions {
     }
 
     /// Replaces the file system, for tests. Default: [`RealDisk`].
-    pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
+    #[cfg(feature = "_internal")]
+    #[doc(hidden)]
+    pub fn disk(mut self, disk: Arc<dyn procession_file::disk::Disk>) -> Self {
         self.storage.disk = disk;
         self
     }

@@ -32,11 +32,9 @@ pub enum Param<'a> {
 
 #[allow(unnameable_types, reason = "seals `Database`")]
 pub trait Driver: sqlx::Database {
-    #[doc(hidden)]
     const DIALECT: Dialect;
 
     /// Runs one statement with the parameters `$1`, `$2`, …
-    #[doc(hidden)]
     fn fetch<'a>(
         connection: &'a mut Self::Connection,
         sql: &'static str,
@@ -44,7 +42,6 @@ pub trait Driver: sqlx::Database {
     ) -> BoxFuture<'a, sqlx::Result<Vec<Self::Row>>>;
 
     /// Like `fetch`, but returns the number of changed rows.
-    #[doc(hidden)]
     fn execute<'a>(
         connection: &'a mut Self::Connection,
         sql: &'static str,
@@ -52,14 +49,12 @@ pub trait Driver: sqlx::Database {
     ) -> BoxFuture<'a, sqlx::Result<u64>>;
 
     /// Runs several statements without parameters.
-    #[doc(hidden)]
     fn script<'a>(
         connection: &'a mut Self::Connection,
         sql: impl sqlx::SqlSafeStr + Send + 'a,
     ) -> BoxFuture<'a, sqlx::Result<()>>;
 
     /// On SQLite, makes the connection's statements fail while `flag` exists and is set.
-    #[doc(hidden)]
     fn interrupt_on<'a>(
         _connection: &'a mut Self::Connection,
         _flag: &Arc<AtomicBool>,
@@ -68,13 +63,10 @@ pub trait Driver: sqlx::Database {
     }
 
     /// Reads a `BIGINT` column.
-    #[doc(hidden)]
     fn int(row: &Self::Row, column: usize) -> sqlx::Result<Option<i64>>;
 
-    #[doc(hidden)]
     fn text(row: &Self::Row, column: usize) -> sqlx::Result<Option<&str>>;
 
-    #[doc(hidden)]
     fn bytes(row: &Self::Row, column: usize) -> sqlx::Result<Option<&[u8]>>;
 }
 

@@ -2,6 +2,16 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
+    not(feature = "_internal"),
+    allow(
+        dead_code,
+        unnameable_types,
+        unreachable_pub,
+        unused_imports,
+        reason = "the other crates of procession use more"
+    )
+)]
+#![cfg_attr(
     not(any(feature = "postgres", feature = "sqlite")),
     allow(
         dead_code,
@@ -12,9 +22,11 @@
 )]
 
 mod abandoned;
-#[cfg(feature = "postgres")]
+#[cfg(all(feature = "postgres", feature = "_internal"))]
 #[doc(hidden)]
 pub mod backend;
+#[cfg(all(feature = "postgres", not(feature = "_internal")))]
+mod backend;
 mod database;
 mod errors;
 mod inbox;
@@ -38,6 +50,7 @@ pub use outbox::{
     Due, HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary,
     TIMER_HEADER, Timer, Timers,
 };
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 pub use outbox::{Overview, TimerOverview};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};

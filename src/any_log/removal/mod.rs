@@ -90,10 +90,11 @@ struct Found {
 }
 
 impl RemovalRequest {
-    /// For the CLI, whose dry run takes no lock.
-    #[doc(hidden)]
-    pub fn new(source: impl Into<OpenLog>, subscription: impl Into<Arc<str>>) -> Self {
-        Self { source: source.into(), subscription: subscription.into(), park_logs: Vec::new() }
+    procession_core::internal! {
+        /// For the CLI, whose dry run takes no lock.
+        pub fn new(source: impl Into<OpenLog>, subscription: impl Into<Arc<str>>) -> Self {
+            Self { source: source.into(), subscription: subscription.into(), park_logs: Vec::new() }
+        }
     }
 
     /// Adds a park or dead-letter log of the subscription that has another name or place, as an [`AnyLog`]. If it is

@@ -14,6 +14,7 @@ use crate::disk::RealDisk;
 
 impl FileReader {
     /// The stored pauses and limits of a subscription. For the CLI.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn stored_controls(&self, subscription: &str) -> Result<Vec<Control>, Error> {
         let file = ControlFile::new(Arc::new(RealDisk), self.path().to_owned(), subscription);

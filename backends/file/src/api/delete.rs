@@ -15,6 +15,7 @@ const OPERATION: &str = "delete the log";
 impl FileLog {
     /// Closes the log and deletes its folder. Fails with `Locked` if another process has it open. For the removal of a
     /// subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn delete(self) -> Result<(), Error> {
         let path = self.path().to_owned();

@@ -13,16 +13,19 @@ use crate::retention::policy::RetentionRules;
 use crate::segment::folder::Folder;
 use crate::stored_limits;
 
-#[doc(hidden)]
 impl FileReader {
-    /// # Errors
-    /// If their file cannot be read.
-    pub fn stored_limits(&self) -> Result<CleanupPolicy, Error> {
-        Ok(stored_limits::read(&self.stream().folder)?.cleanup_policy())
+    procession_core::internal! {
+        /// # Errors
+        /// If their file cannot be read.
+        pub fn stored_limits(&self) -> Result<CleanupPolicy, Error> {
+            Ok(stored_limits::read(&self.stream().folder)?.cleanup_policy())
+        }
     }
 
     /// The bytes that the volume lacks for the stored limits to take effect before it is full. `None` if it has enough,
     /// or if that is unknown.
+    #[cfg(feature = "_internal")]
+    #[doc(hidden)]
     pub fn missing_bytes(&self) -> Option<u64> {
         let folder = &self.stream().folder;
         let segments = stored_limits::read(folder).ok()?.space_needed(folder.segment_bytes)?;
@@ -32,17 +35,19 @@ impl FileReader {
         (needed > space).then(|| needed - space)
     }
 
-    /// The next writer that opens the log applies them.
-    ///
-    /// # Errors
-    /// If their file cannot be written.
-    pub fn store_limits(&self, age: Option<Duration>, bytes: Option<u64>) -> Result<(), Error> {
-        // The reader's own disk refuses writes.
-        let folder = Folder::new(
-            Arc::new(RealDisk),
-            self.path().to_owned(),
-            self.stream().folder.segment_bytes,
-        );
-        stored_limits::write(&folder, RetentionRules { bytes, age, ..RetentionRules::default() })
+    procession_core::internal! {
+        /// The next writer that opens the log applies them.
+        ///
+        /// # Errors
+        /// If their file cannot be written.
+        pub fn store_limits(&self, age: Option<Duration>, bytes: Option<u64>) -> Result<(), Error> {
+            // The reader's own disk refuses writes.
+            let folder = Folder::new(
+                Arc::new(RealDisk),
+                self.path().to_owned(),
+                self.stream().folder.segment_bytes,
+            );
+            stored_limits::write(&folder, RetentionRules { bytes, age, ..RetentionRules::default() })
+        }
     }
 }

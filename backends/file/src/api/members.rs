@@ -62,6 +62,7 @@ impl FileReader {
     ///
     /// # Errors
     /// Those of `FileLog::members`.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn all_members(&self, subscription: &str) -> Result<Vec<Member>, Error> {
         list(self.path(), self.info().uuid, subscription).await

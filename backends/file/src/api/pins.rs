@@ -17,6 +17,7 @@ impl FileReader {
     ///
     /// # Errors
     /// Those of [`store_snapshot`](Self::store_snapshot).
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn pins(&self) -> Result<(Vec<Pin>, bool), Error> {
         let (segments, subscriptions) = (self.stream().segments(), self.progress().await?);
@@ -58,6 +59,7 @@ impl FileReader {
     }
 
     /// The limits that the running writer applies, if there is one.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[cfg(unix)]
     pub async fn writer_policy(&self) -> Option<CleanupPolicy> {
@@ -67,6 +69,7 @@ impl FileReader {
         welcome.ok().map(|it| it.cleanup)
     }
 
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[cfg(not(unix))]
     pub fn writer_policy(&self) -> std::future::Ready<Option<CleanupPolicy>> {

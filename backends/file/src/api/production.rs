@@ -53,48 +53,52 @@ impl FileLog {
         })
     }
 
-    /// Returns the park log `name` beside this source, unless it may not be created. For the CLI.
-    #[doc(hidden)]
-    pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
-        let source = Source { path: self.path(), log: self, store: &self.store() };
-        let Some(path) = source.ensure_park_log(name, setup).await? else { return Ok(None) };
-        let log = source.options_for(&path).share_if_possible().await?;
-        setup.check_content(name, &log).await;
-        setup.check_retention(&path.display().to_string(), log.cleanup_policy());
-        setup.check_size(&log, self);
-        Ok(Some(log))
+    procession_core::internal! {
+        /// Returns the park log `name` beside this source, unless it may not be created. For the CLI.
+        pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
+            let source = Source { path: self.path(), log: self, store: &self.store() };
+            let Some(path) = source.ensure_park_log(name, setup).await? else { return Ok(None) };
+            let log = source.options_for(&path).share_if_possible().await?;
+            setup.check_content(name, &log).await;
+            setup.check_retention(&path.display().to_string(), log.cleanup_policy());
+            setup.check_size(&log, self);
+            Ok(Some(log))
+        }
     }
 
-    /// Gives this log's owner and permissions to the log that will be created at `path`, if there is none. For the CLI.
-    #[doc(hidden)]
-    pub async fn lend_permissions(&self, path: &Path) -> Result<(), Error> {
-        lend_permissions(self.path(), path).await
+    procession_core::internal! {
+        /// Gives this log's owner and permissions to the log that will be created at `path`, if there is none. For the CLI.
+        pub async fn lend_permissions(&self, path: &Path) -> Result<(), Error> {
+            lend_permissions(self.path(), path).await
+        }
     }
 }
 
 impl FileReader {
-    /// Like [`FileLog::park_log`], but it locks no existing log. For `procession init`.
-    #[doc(hidden)]
-    pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
-        let source = Source { path: self.path(), log: self, store: &self.store_snapshot().await? };
-        let Some(path) = source.ensure_park_log(name, setup).await? else { return Ok(None) };
-        let log = FileLog::open(&path).read_only().await?;
-        setup.check_content(name, &log).await;
-        setup.check_retention(&path.display().to_string(), log.stored_limits()?);
-        Ok(Some(log))
+    procession_core::internal! {
+        /// Like [`FileLog::park_log`], but it locks no existing log. For `procession init`.
+        pub async fn park_log(&self, name: &str, setup: &mut Setup) -> Result<Option<Self>, Error> {
+            let source = Source { path: self.path(), log: self, store: &self.store_snapshot().await? };
+            let Some(path) = source.ensure_park_log(name, setup).await? else { return Ok(None) };
+            let log = FileLog::open(&path).read_only().await?;
+            setup.check_content(name, &log).await;
+            setup.check_retention(&path.display().to_string(), log.stored_limits()?);
+            Ok(Some(log))
+        }
     }
 }
 
 impl OpenOptions {
-    /// Opens the log as `shared()` does. Where there are no sockets, it takes the lock. Also for the CLI.
-    #[doc(hidden)]
-    pub async fn share_if_possible(self) -> Result<FileLog, Error> {
-        #[cfg(unix)]
-        match self.clone().shared().await {
-            Err(error) if error.kind() == procession_core::ErrorKind::Unsupported => {}
-            shared => return shared,
+    procession_core::internal! {
+        /// Opens the log as `shared()` does. Where there are no sockets, it takes the lock. Also for the CLI.
+        pub async fn share_if_possible(self) -> Result<FileLog, Error> {
+            #[cfg(unix)]
+            match self.clone().shared().await {
+                Err(error) if error.kind() == procession_core::ErrorKind::Unsupported => {}
+                shared => return shared,
+            }
+            self.await
         }
-        self.await
     }
 }
 

@@ -32,13 +32,14 @@ impl FileLog {
         Self::open(path).with_room_for(self.info().record_bytes_max).share_if_possible().await
     }
 
-    /// The folder of the [sibling](Self::sibling) `name` of the log at `path`. It depends neither on the working
-    /// directory nor on a link through which that log was opened. Blocks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sibling_path(path: &Path, name: &str) -> PathBuf {
-        // If the log is missing, opening it reports that.
-        path.canonicalize().as_deref().unwrap_or(path).with_file_name(name)
+    procession_core::internal! {
+        /// The folder of the [sibling](Self::sibling) `name` of the log at `path`. It depends neither on the working
+        /// directory nor on a link through which that log was opened. Blocks.
+        #[must_use]
+        pub fn sibling_path(path: &Path, name: &str) -> PathBuf {
+            // If the log is missing, opening it reports that.
+            path.canonicalize().as_deref().unwrap_or(path).with_file_name(name)
+        }
     }
 
     /// Reads all records as a stream, without a subscription.

@@ -70,6 +70,7 @@ impl KafkaLog {
     }
 
     /// The other topics in which a consumer group has offsets. For the removal of a subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn other_topics_of(&self, subscription: &str) -> Result<BTreeSet<String>, Error> {
         const OPERATION: &str = "list the topics of a subscription";
@@ -89,6 +90,7 @@ impl KafkaLog {
     }
 
     /// Deletes this topic. For the removal of a subscription.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn delete(self) -> Result<(), Error> {
         spawn_blocking("delete the topic", move || {

@@ -277,23 +277,24 @@ impl KafkaOptions {
         options
     }
 
-    /// Each property that connecting would refuse, by name. For the CLI, which has its own advice for some.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn refused_properties(&self) -> BTreeMap<String, Error> {
-        let mut refused = self.settings.refused(|name, value| {
-            reserved::agrees(name, value, &self.settings.brokers, self.protocol, &*self.router)
-        });
-        refused.extend(self.refused.clone());
-        if self.protocol != Protocol::Consumer
-            && let Err(error) = self.settings.check_session()
-        {
-            refused.entry("heartbeat.interval.ms".to_owned()).or_insert(error);
+    procession_core::internal! {
+        /// Each property that connecting would refuse, by name. For the CLI, which has its own advice for some.
+        #[must_use]
+        pub fn refused_properties(&self) -> BTreeMap<String, Error> {
+            let mut refused = self.settings.refused(|name, value| {
+                reserved::agrees(name, value, &self.settings.brokers, self.protocol, &*self.router)
+            });
+            refused.extend(self.refused.clone());
+            if self.protocol != Protocol::Consumer
+                && let Err(error) = self.settings.check_session()
+            {
+                refused.entry("heartbeat.interval.ms".to_owned()).or_insert(error);
+            }
+            if let Err(error) = self.settings.check_schemes() {
+                refused.entry("security.protocol".to_owned()).or_insert(error);
+            }
+            refused
         }
-        if let Err(error) = self.settings.check_schemes() {
-            refused.entry("security.protocol".to_owned()).or_insert(error);
-        }
-        refused
     }
 
     /// Validates the broker list and the properties, as far as possible without a client.

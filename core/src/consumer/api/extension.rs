@@ -11,6 +11,7 @@ use crate::executor::TurnId;
 use crate::history::ClaimHistory;
 use crate::types::{GroupKey, LogUuid, Offset, Partition, PartitionId};
 
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 impl ConsumerBuilder {
     /// Makes [`build`](Self::build) refuse the settings that an inbox does not support.
@@ -38,6 +39,7 @@ impl ConsumerBuilder {
 
 impl Handle {
     /// The calls that only extensions need.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub const fn extension(&self) -> ExtensionHandle<'_> {

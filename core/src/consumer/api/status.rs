@@ -98,6 +98,7 @@ impl Handle {
 
     /// The ids of the logs that it consumes, with their [former ids](crate::Log::former_uuid). Empty after it has
     /// stopped. It exists for the admin routes, and is not stable.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn log_uuids(&self) -> Vec<crate::LogUuid> {
@@ -163,7 +164,8 @@ impl Handle {
     /// the key, one in which it has failed is preferred. Under
     /// [`Order::PerPartition`](crate::Order::PerPartition), the result describes the partition in
     /// which the key has failed, or else the one that the log's router chooses.
-    #[cfg_attr(not(procession_api), doc(hidden))]
+    #[cfg(feature = "_internal")]
+    #[doc(hidden)]
     #[must_use]
     pub fn explain(&self, group: impl Into<GroupKey>) -> Option<Explain> {
         let (group, engine) = (group.into(), self.engine()?);
@@ -177,7 +179,8 @@ impl Handle {
     ///
     /// Returns `None` if this member does not own the partition, or has a custom
     /// [`executor`](crate::ConsumerBuilder::executor).
-    #[cfg_attr(not(procession_api), doc(hidden))]
+    #[cfg(feature = "_internal")]
+    #[doc(hidden)]
     #[must_use]
     pub fn explain_partition(&self, partition: PartitionId) -> Option<PartitionExplain> {
         self.engine()?.locked(|state| state.explain_partition(partition))

@@ -56,12 +56,14 @@ impl Handle {
     }
 
     /// Applies every control that was stored before the call. For the admin server.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn refresh_controls(&self) -> Result<(), Error> {
         controls::refresh(&*self.running_engine("read the stored controls")?).await
     }
 
     /// The value of [`Status::controls`](crate::Status::controls). For the admin server.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn stored_controls(&self) -> Option<Vec<Control>> {

@@ -67,6 +67,7 @@ impl LocalMembership {
 
     /// Makes a consumer count as a member here, although another membership assigns its partitions, until the result
     /// is dropped. For backends.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn guest(&self, subscription: &Arc<str>) -> Box<dyn Send + Sync> {
@@ -75,6 +76,7 @@ impl LocalMembership {
 
     /// Calls `visit` with the subscription, the name and the partitions of each member that has not
     /// [rejoined](Self::rejoin). For backends.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub fn each_member(&self, mut visit: impl FnMut(&str, &str, Vec<(LogUuid, Partition)>)) {
         for subscription in self.registry.subscriptions() {

@@ -85,7 +85,6 @@ pub(super) async fn exchange(
 /// # Errors
 /// [`Config`](ErrorKind::Config) if the URL or the token is invalid, and [`Unavailable`](ErrorKind::Unavailable) if
 /// there is no answer.
-#[doc(hidden)]
 pub fn call(
     base_url: &str,
     method: &str,

@@ -25,9 +25,9 @@ const POSTGRES_BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off";
 
 /// For procession-admin; not a stable API.
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
+#[cfg_attr(feature = "_internal", doc(hidden))]
 pub struct Overview {
     pub status: OutboxStatus,
     pub is_backlog_capped: bool,
@@ -37,6 +37,7 @@ pub struct Overview {
 
 impl Outbox {
     /// Reads the status at a cost that does not grow with the backlog, and the oldest held records or that of `key`.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn overview<DB: Database>(
         &self,
@@ -84,6 +85,7 @@ impl Outbox {
 
     /// Retries or discards the held records that match `id` and `key`, and returns their number. If the future is
     /// dropped while it waits for a lock, nothing changes later.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn resolve<DB: Database>(
         &self,

@@ -219,16 +219,20 @@ impl OpenOptions {
         self
     }
 
-    /// Replaces the file system, for tests and simulations. Default: [`RealDisk`].
-    pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
-        self.disk = disk;
-        self
+    procession_core::internal! {
+        /// Replaces the file system, for tests and simulations. Default: [`RealDisk`].
+        pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
+            self.disk = disk;
+            self
+        }
     }
 
-    /// Replaces the clock, for tests and simulations. Default: [`RealClock`].
-    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        self.clock = clock;
-        self
+    procession_core::internal! {
+        /// Replaces the clock, for tests and simulations. Default: [`RealClock`].
+        pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
+            self.clock = clock;
+            self
+        }
     }
 
     /// Opens the log, blocking the current thread during recovery.

@@ -80,6 +80,7 @@ impl BackendParts {
     }
 }
 
+#[cfg(feature = "_internal")]
 #[doc(hidden)]
 impl BackendParts {
     /// Finds the own store of an added log that does not share the source's. It gets a copy of the progress.

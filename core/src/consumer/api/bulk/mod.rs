@@ -154,6 +154,7 @@ impl Bulk {
     }
 
     /// For HTTP push, which applies the timeout itself.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub const fn for_http(mut self, timeout: Option<Duration>) -> Self {
         (self.limits.timeout, self.bytes_setting) = (timeout, "--http-batch-bytes");

@@ -30,6 +30,7 @@ pub struct Timer {
 
 impl Timer {
     /// Names this setting of the timer, for the admin routes.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn id(&self) -> String {
@@ -38,9 +39,9 @@ impl Timer {
 }
 
 /// For procession-admin; not a stable API.
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
+#[cfg_attr(feature = "_internal", doc(hidden))]
 pub struct TimerOverview {
     pub now: Timestamp,
     pub count: u64,
@@ -52,6 +53,7 @@ pub struct TimerOverview {
 impl Outbox {
     /// Reads the timers that are due first, or those of a key and optionally a name, at a cost that does not grow with
     /// the number of timers.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn timer_overview<DB: Database>(
         &self,
@@ -80,6 +82,7 @@ impl Outbox {
 
     /// Cancels the timer with this [id](Timer::id), unless it was set again. If the future is dropped while it waits for
     /// a lock, nothing changes later.
+    #[cfg(feature = "_internal")]
     #[doc(hidden)]
     pub async fn cancel_timer<DB: Database>(
         &self,
