@@ -88,7 +88,7 @@
 //!   last, only a seek to `latest` drops unfinished records, and `replay=true` prevents that too. A
 //!   partition that resumes below the requested offset has that as `target`. `/api/skip` takes `partition`,
 //!   `offset` and optionally `log`. Both are dry runs without `execute=true`. They return the
-//!   `partitions`, each with `moved` or a `reason`, and cancel turns that run for another 20 s. A
+//!   `partitions`, each with `moved` or a `reason`. A
 //!   seek and its dry run have `counts`, in total and for each partition: the records that are `repeated` and
 //!   `dropped`. They are upper bounds unless they are `exact`.
 //!

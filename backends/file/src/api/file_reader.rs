@@ -64,7 +64,7 @@ use crate::worker::{join_others, spawn};
 /// # Cost
 /// Opening reads the whole last segment; after that, each new batch is scanned once. Two threads
 /// run: one serves reads, and one watches the folder, with inotify on Linux. If the folder cannot
-/// be watched (another OS, a `Disk` without [`watch`](crate::disk::Disk::watch), or no free inotify
+/// be watched (another OS, or no free inotify
 /// instance), it is polled every 100 ms. Writes from another machine over a network file system are
 /// not seen.
 #[derive(Clone)]

@@ -211,7 +211,7 @@ impl OpenOptions {
     ///
     /// Only users who may write the log can connect. The socket costs one sleeping thread and three file
     /// descriptors. If it cannot be bound, the log opens without it and logs a warning. There is none on other
-    /// operating systems, or on a simulated [`disk`](Self::disk).
+    /// operating systems.
     ///
     /// Without the socket, opening also fails while another process has a member of a subscription.
     pub const fn socket(mut self, serve: bool) -> Self {
