@@ -66,12 +66,22 @@ def shared(run: Run, backend: str) -> Shared:
 
 @pytest.mark.parametrize("settings", ["park", "init"])
 @pytest.mark.parametrize("first", ["old", "new"])
-@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.parametrize("backend", ["postgres", "kafka"])
 def test_both_versions_share_a_log(shared: Shared, old: Path, built: Path, first: str, settings: str) -> None:
     """Each sends, consumes, parks, redrives and discards, and the first is killed."""
     if settings == "init":
         shared.init(old)
     shared.check(*((old, built) if first == "old" else (built, old)))
+
+
+@pytest.mark.parametrize("settings", ["park", "init"])
+@pytest.mark.parametrize("first", ["old", "new"])
+def test_the_versions_take_turns_on_a_folder(run: Run, old: Path, built: Path, first: str, settings: str) -> None:
+    """One is refused while the other runs, and then continues with its progress and its parked key."""
+    shared = Shared(run, "file")
+    if settings == "init":
+        shared.init(old)
+    shared.check_in_turn(*((old, built) if first == "old" else (built, old)))
 
 
 @pytest.mark.parametrize(
@@ -244,6 +254,28 @@ class Shared:
             ran = list(dict.fromkeys(n for _, of, n in self.effects() if of == key))
             expected = [n for n in range(self.sent) if (key, n) not in dropped]
             assert ran == expected, f"{key} ran {ran} instead of {expected}"
+
+    def check_in_turn(self, first: Path, second: Path) -> None:
+        failing, *healthy = KEYS
+        (self.folder / f"fail-{failing}").touch()
+        self.send(first)
+        member = self.consume(first, "first")
+        wait_until(lambda: self.has_finished(healthy), "the first member")
+        self.wait_for_parked(first, 1)
+        command = [str(second / "procession"), "send", self.log, "--key=key"]
+        refused = subprocess.run(command, cwd=self.folder, input=b"key\nkey1\n", capture_output=True, check=False)
+        assert refused.returncode == 1
+        assert b"use the same release" in refused.stderr, refused.stderr
+        assert member.stop() == 0, "the first member did not shut down cleanly"
+
+        (self.folder / f"fail-{failing}").unlink()
+        self.send(second)
+        self.cli(second, "parked", "redrive", "--log", self.park, failing)
+        member = self.consume(second, "second")
+        wait_until(lambda: self.has_finished(KEYS), "the second member")
+        assert member.stop() == 0, "the second member did not shut down cleanly"
+        for key in KEYS:
+            assert [n for _, of, n in self.effects() if of == key] == [0, 1], key
 
     def fill(self, tool: Path) -> dict[str, str]:
         """Leaves a parked key, a dead letter and unread records. Returns the values for `WRITES`."""

@@ -55,8 +55,7 @@ pub(crate) struct MemberList {
 impl MemberList {
     pub(crate) fn pick(response: Response) -> Option<Self> {
         match response {
-            Response::Members { members } => Some(Self { leased: members, local: Vec::new() }),
-            Response::AllMembers { leased, local } => Some(Self { leased, local }),
+            Response::Members { leased, local } => Some(Self { leased, local }),
             _ => None,
         }
     }

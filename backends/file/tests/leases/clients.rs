@@ -11,6 +11,7 @@ use procession_file::leases::{LeaseServer, LeaseWorker};
 use crate::children::PATIENCE;
 use crate::fixtures::*;
 
+const VERSION: u8 = 2;
 const ASK: u8 = 1;
 const RENEW: u8 = 2;
 
@@ -37,7 +38,7 @@ fn a_worker_that_does_not_read_is_not_read_and_stalls_no_other() {
     let large = "x".repeat(900_000);
     let site = Site::new([("a", &*large), ("b", "small")]);
     let server = site.serve(site.subscribe(), SHORT);
-    let mut deaf = connect(&site, &[hello(1), frame(&[ASK])].concat());
+    let mut deaf = connect(&site, &[hello(VERSION), frame(&[ASK])].concat());
     crate::children::wait_until(|| server.handle.counts().turns_open == 1);
     let worker = site.worker(|it| it);
     worker.expect("small", 1).send(Ok(())).unwrap();
@@ -56,6 +57,7 @@ fn a_client_that_breaks_the_protocol_is_told_why_and_gets_no_turn() {
     let site = Site::new([("a", "0")]);
     let server = site.serve(site.subscribe(), LONG);
     for (first, cause) in [
+        (hello(1), "the worker has protocol version 1, and the consumer has version 2"),
         (hello(9), "protocol version 9"),
         (frame(&[ASK]), "not a lease worker"),
         (b"GET / HTTP/1.1\r\n".to_vec(), "not a lease worker"),
@@ -95,7 +97,7 @@ fn turns_that_are_lost_together_spend_no_attempt_and_then_run_alone() {
     let server = site.serve(site.subscribe(), LONG);
     let held = || server.handle.workers().iter().map(|it| it.leases_held).collect::<Vec<_>>();
     for _ in 0..2 {
-        let dying = connect(&site, &[hello(1), frame(&[ASK]), frame(&[ASK])].concat());
+        let dying = connect(&site, &[hello(VERSION), frame(&[ASK]), frame(&[ASK])].concat());
         crate::children::wait_until(|| held() == [2]);
         drop(dying);
         crate::children::wait_until(|| held().is_empty());

@@ -19,18 +19,11 @@ use crate::socket::protocol::field::{Field, encode_as};
 use crate::socket::protocol::message::tagged;
 
 pub(super) const MAGIC: u64 = u64::from_le_bytes(*b"PROCLEAS");
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 /// The limit for a frame from a worker.
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The text of a handler's error is truncated to this.
 const ERROR_CHARS_MAX: usize = 4096;
-/// A postponed turn is sent as `Unavailable` with this text. A server that does not know postponing then retries it as
-/// after an outage, whereas an unknown kind would end the connection and all its leases.
-const POSTPONED: &str = "procession: the worker postponed the turn";
-/// The same for a postponed tenant.
-const TENANT_POSTPONED: &str = "procession: the worker postponed the tenant";
-/// Appended to the error of `Failure::after_first(0)`. On the wire, a count of 0 alone means that no record was named.
-const AT_FIRST_RECORD: &str = " (at the first record of the turn)";
 /// A worker's name is truncated to this.
 pub(super) const NAME_CHARS_MAX: usize = 100;
 
@@ -67,7 +60,8 @@ tagged! {
     /// How a handler ended.
     Outcome {
         0 Done,
-        1 Failed { kind: FailureKind, records_done: u32, delay: Option<Duration>, error: String },
+        /// `records_done` is `None` if the failure names no record.
+        1 Failed { kind: FailureKind, records_done: Option<u32>, delay: Option<Duration>, error: String },
         2 Panicked { message: String },
         3 Released,
     }
@@ -80,6 +74,8 @@ tagged! {
         1 Unavailable,
         2 Permanent,
         3 Corrupt,
+        4 Postponed,
+        5 TenantPostponed,
     }
 }
 
@@ -91,17 +87,15 @@ impl Outcome {
         let kind = match failure.class() {
             Class::Permanent => FailureKind::Permanent,
             Class::Corrupt => FailureKind::Corrupt,
-            _ if failure.is_postponed() || failure.is_unavailable() => FailureKind::Unavailable,
+            _ if failure.postpones_tenant() => FailureKind::TenantPostponed,
+            _ if failure.is_postponed() => FailureKind::Postponed,
+            _ if failure.is_unavailable() => FailureKind::Unavailable,
             _ => FailureKind::Transient,
         };
         let sources = std::iter::successors(failure.source(), |error| (*error).source());
-        let mut error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
-        if failure.names_record() && failure.records_done() == 0 {
-            error.push_str(AT_FIRST_RECORD);
-        }
-        let postponed = if failure.postpones_tenant() { TENANT_POSTPONED } else { POSTPONED };
-        let error = if failure.is_postponed() { postponed.to_owned() } else { error };
-        Self::Failed { kind, records_done: failure.records_done(), delay: failure.delay(), error }
+        let error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+        let records_done = failure.names_record().then(|| failure.records_done());
+        Self::Failed { kind, records_done, delay: failure.delay(), error }
     }
 
     pub(super) fn panicked(message: &str) -> Self {
@@ -120,26 +114,16 @@ impl From<Outcome> for LeaseEnd {
             Outcome::Released => Self::Released,
             Outcome::Panicked { message } => Self::Panicked(message),
             Outcome::Failed { kind, records_done, delay, error } => {
-                let names_record = records_done > 0 || error.ends_with(AT_FIRST_RECORD);
-                let error = error.strip_suffix(AT_FIRST_RECORD).unwrap_or(&error);
                 let failure = match kind {
                     FailureKind::Transient => Failure::transient(error),
-                    FailureKind::Unavailable if error == POSTPONED => {
-                        Failure::postpone(Duration::ZERO)
-                    }
-                    FailureKind::Unavailable if error == TENANT_POSTPONED => {
-                        Failure::postpone_tenant(Duration::ZERO)
-                    }
                     FailureKind::Unavailable => Failure::unavailable(error),
                     FailureKind::Permanent => Failure::permanent(error),
                     FailureKind::Corrupt => Failure::corrupt(error),
+                    FailureKind::Postponed => Failure::postpone(Duration::ZERO),
+                    FailureKind::TenantPostponed => Failure::postpone_tenant(Duration::ZERO),
                 };
                 let failure = delay.into_iter().fold(failure, Failure::retry_after);
-                Self::Returned(Err(if names_record {
-                    failure.after_first(records_done)
-                } else {
-                    failure
-                }))
+                Self::Returned(Err(records_done.into_iter().fold(failure, Failure::after_first)))
             }
         }
     }

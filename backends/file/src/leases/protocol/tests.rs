@@ -3,7 +3,6 @@
 use procession_core::{ErrorKind, Headers, LogId, Partition};
 
 use super::*;
-use crate::socket::protocol::tests::check_released;
 use crate::socket::protocol::{decode, encode};
 
 fn frame(message: &impl Field) -> Vec<u8> {
@@ -37,13 +36,17 @@ fn turn() -> Turn {
     turn
 }
 
-fn failures() -> [Failure; 5] {
+fn failures() -> [Failure; 9] {
     [
         Failure::transient("a").retry_after(Duration::from_secs(3)),
         Failure::unavailable("b"),
         Failure::permanent("c").after_first(2),
         Failure::permanent("c").after_first(0),
         Failure::corrupt("d"),
+        Failure::postpone(Duration::from_secs(7)),
+        Failure::postpone(Duration::from_secs(7)).after_first(2),
+        Failure::postpone(Duration::from_secs(7)).after_first(0),
+        Failure::postpone_tenant(Duration::from_secs(7)),
     ]
 }
 
@@ -75,7 +78,8 @@ fn a_turn_and_a_failure_keep_every_field() {
     assert_eq!(format!("{decoded:?}"), format!("{:?}", turn()));
     assert_eq!(decoded.records(), turn().records());
     let fields = |it: &Failure| {
-        (format!("{it:?}"), it.delay(), it.records_done(), it.names_record(), it.is_unavailable())
+        let kind = (it.is_unavailable(), it.is_postponed(), it.postpones_tenant());
+        (format!("{it:?}"), it.delay(), it.records_done(), it.names_record(), kind)
     };
     for failure in failures() {
         let expected = fields(&failure);
@@ -95,7 +99,7 @@ fn a_long_error_fits_into_a_frame() {
 
 #[test]
 fn the_handshake_has_a_fixed_encoding() {
-    assert_eq!(from_worker()[0], b"\x1a\0\0\0\x07\0\0\0\0\0\0\0\0PROCLEAS\x01\0\0\0\x01\0\0\0w");
+    assert_eq!(from_worker()[0], b"\x1a\0\0\0\x07\0\0\0\0\0\0\0\0PROCLEAS\x02\0\0\0\x01\0\0\0w");
 }
 
 fn fuzz<M: Field>(frames: Vec<Vec<u8>>) {
@@ -120,39 +124,4 @@ fn fuzz_lease_messages_from_a_worker() {
 #[test]
 fn fuzz_lease_messages_from_the_server() {
     fuzz::<FromServer>(from_server());
-}
-
-#[test]
-fn released_messages_keep_their_encoding() {
-    check_released::<FromWorker>(include_bytes!(
-        "../../../fixtures/messages-6162ec9/leases-from-worker.bin"
-    ));
-    check_released::<FromServer>(include_bytes!(
-        "../../../fixtures/messages-6162ec9/leases-from-server.bin"
-    ));
-}
-
-#[test]
-fn a_postponed_tenant_is_told_from_a_postponed_turn() {
-    let delay = Duration::from_secs(7);
-    for (sent, is_tenant) in
-        [(Failure::postpone_tenant(delay), true), (Failure::postpone(delay), false)]
-    {
-        let outcome = round_trip(&Outcome::of(Err(sent)));
-        assert!(matches!(outcome, Outcome::Failed { kind: FailureKind::Unavailable, .. }));
-        let LeaseEnd::Returned(Err(failure)) = outcome.into() else { panic!("not a failure") };
-        assert_eq!((failure.postpones_tenant(), failure.delay()), (is_tenant, Some(delay)));
-    }
-}
-
-#[test]
-fn a_postponed_turn_uses_only_kinds_that_released_servers_know() {
-    let delay = Duration::from_secs(7);
-    let outcome = round_trip(&Outcome::of(Err(Failure::postpone(delay).after_first(2))));
-    assert!(matches!(outcome, Outcome::Failed { kind: FailureKind::Unavailable, .. }));
-    let LeaseEnd::Returned(Err(failure)) = outcome.into() else { panic!("not a failure") };
-    assert_eq!(
-        (failure.is_postponed(), failure.delay(), failure.records_done()),
-        (true, Some(delay), 2)
-    );
 }

@@ -99,14 +99,7 @@ impl Appends {
                 ..it
             })
         };
-        // A request has one flag for all its keyless records.
-        let mut is_serial = None;
-        let mut has_same_flag = |Entry { record, .. }: &Entry| {
-            record.key().is_some()
-                || *is_serial.get_or_insert_with(|| record.is_serial()) == record.is_serial()
-        };
         while has_room(slots.len(), bytes)
-            && self.queue.front().is_some_and(&mut has_same_flag)
             && self.queue.front().is_some_and(|entry| entry.slot.stamp == after(slots.len()))
             && let Some(Entry { partition, record, slot }) = self.queue.pop_front()
         {

@@ -14,7 +14,7 @@ use super::primary::OPERATION;
 use crate::errors::spawn_failed;
 use crate::segment::checkpoint::Extent;
 use crate::socket::presence::Presence;
-use crate::socket::protocol::{AppendRequest, AppendResult, Frame, Request, Response, SERIAL};
+use crate::socket::protocol::{AppendRequest, AppendResult, Frame, Request, Response};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 31;
 /// The pause after the log could be neither reached nor opened.
@@ -156,18 +156,15 @@ impl Driver {
     fn send(&mut self, link: &mut Link) {
         while let Some(call) = self.calls.pop_front() {
             self.last_id += 1;
-            let id = self.last_id | call.request.id_flags();
-            link.wire.send(id, &call.request);
-            self.sent.insert(id, Sent::Call(call));
+            link.wire.send(self.last_id, &call.request);
+            self.sent.insert(self.last_id, Sent::Call(call));
         }
         while let Some(next) = self.appends.next() {
             self.last_id += 1;
             match next {
                 Next::Append(append) => {
-                    let is_serial = append.records.iter().any(|(_, record)| record.is_serial());
-                    let id = if is_serial { self.last_id | SERIAL } else { self.last_id };
-                    link.wire.send(id, &AppendRequest(append));
-                    self.sent.insert(id, Sent::Append);
+                    link.wire.send(self.last_id, &AppendRequest(append));
+                    self.sent.insert(self.last_id, Sent::Append);
                 }
                 Next::Enlist if self.sent.values().any(|sent| matches!(sent, Sent::Enlist)) => {
                     break;

@@ -65,7 +65,7 @@ pub(crate) fn ask<T>(
     let wakeup = Wakeup::new().map_err(|e| system(OPERATION, folder, e))?;
     let (mut wire, _, primary) = handshake(folder, timeout, &wakeup)?;
     let deadline = Instant::now() + timeout;
-    wire.send(2 | request.id_flags(), request);
+    wire.send(2, request);
     loop {
         match wire.next(usize::MAX).map_err(|_| primary.invalid())? {
             Some(Frame { id: 0, .. }) => continue,

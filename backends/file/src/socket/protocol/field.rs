@@ -124,9 +124,11 @@ encode_as! {
     PartitionId as (u32, Partition):
         |it| (it.log.get(), it.partition),
         |(log, partition)| Some(Self::new(LogId::new(log), partition));
-    Record as (Option<GroupKey>, Option<Bytes>, Headers, Option<Timestamp>):
-        |it| (it.key().cloned(), it.payload().cloned(), it.headers().clone(), it.timestamp()),
-        |(key, payload, headers, time)| Some(Self::from_parts(key, payload, headers, time));
+    Record as (Option<GroupKey>, Option<Bytes>, Headers, (Option<Timestamp>, bool)):
+        |it| (it.key().cloned(), it.payload().cloned(), it.headers().clone(), (it.timestamp(), it.is_serial())),
+        |(key, payload, headers, (time, is_serial))| {
+            Some(Self::from_parts(key, payload, headers, time).with_serial(is_serial))
+        };
     Stamp as (ProducerId, Epoch, Option<u64>):
         |it| (it.producer, it.epoch, it.base),
         |(producer, epoch, base)| Some(Self { producer, epoch, base });

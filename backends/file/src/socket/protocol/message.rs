@@ -16,11 +16,7 @@ use crate::retention::report::{SubscriptionState, Trimmed};
 use crate::socket::presence::ClientId;
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"PROCSOCK");
-pub(crate) const VERSION: u32 = 2;
-/// Set in the id of an append whose keyless records are sent under `AbsentKey::Serial`.
-pub(crate) const SERIAL: u64 = 1 << 63;
-/// Set in the id of `Request::Members` by a client that knows `Response::AllMembers`.
-pub(crate) const ALL_MEMBERS: u64 = 1 << 63;
+pub(crate) const VERSION: u32 = 3;
 /// A longer list is malformed. This bounds the memory of a decoded frame, and of its response.
 pub(crate) const APPEND_RECORDS_MAX: usize = 4096;
 
@@ -144,10 +140,8 @@ tagged! {
         16 Granted { partitions: Vec<PartitionId>, is_idle: bool },
         /// Has id 0: the client's members should renew now.
         17 Reassigned,
-        /// Each member with the rest of its lease.
-        18 Members { members: Vec<(Holder, Duration)> },
-        /// Like `Members`, with the primary's own.
-        19 AllMembers { leased: Vec<(Holder, Duration)>, local: Vec<LocalMember> },
+        /// Each member with the rest of its lease, and the primary's own members.
+        18 Members { leased: Vec<(Holder, Duration)>, local: Vec<LocalMember> },
     }
 }
 
@@ -209,7 +203,7 @@ impl Field for AppendRequest<'_> {
     }
 }
 
-/// A member and its partitions.
+/// A member and its partitions. The lease file has the same encoding, under its own version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {
     pub(crate) id: MemberId,
@@ -257,13 +251,6 @@ impl Field for LocalMember {
     fn get(input: &mut &[u8]) -> Option<Self> {
         let (subscription, name, process, partitions) = Field::get(input)?;
         Some(Self { subscription, name, process, partitions })
-    }
-}
-
-impl Request {
-    /// The bits that a client sets in the id of this request.
-    pub(crate) const fn id_flags(&self) -> u64 {
-        if matches!(self, Self::Members) { ALL_MEMBERS } else { 0 }
     }
 }
 

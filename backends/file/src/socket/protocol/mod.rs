@@ -8,9 +8,7 @@
 //! ```
 //!
 //! A client sends `Hello` and waits for `Welcome`. It may then send requests without waiting. Each gets one response
-//! with its id, in any order. Id 0 marks a message that answers no request. The highest bit of an append's id is
-//! [`SERIAL`], and that of `Members` is [`ALL_MEMBERS`]; a primary that does not know them returns them like the rest
-//! of the id.
+//! with its id, in any order. Id 0 marks a message that answers no request.
 //!
 //! The frame header, `Hello` and `Goodbye` are the same in every version, so that a mismatch can be reported.
 
@@ -19,10 +17,10 @@ mod frame;
 pub(crate) mod message;
 mod reports;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 pub(crate) use self::frame::{BadFrame, Frame, Message, decode, encode};
 pub(crate) use self::message::{
-    ALL_MEMBERS, Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE,
-    LocalMember, MAGIC, MemberId, Request, Response, SERIAL, VERSION, Welcome, pick,
+    Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE, LocalMember, MAGIC,
+    MemberId, Request, Response, VERSION, Welcome, pick,
 };

@@ -128,8 +128,7 @@ fn responses() -> Vec<Vec<u8>> {
         Response::Forgotten { existed: true },
         Response::Granted { partitions: holder().partitions, is_idle: false },
         Response::Reassigned,
-        Response::Members { members: vec![(holder(), Duration::from_secs(1))] },
-        Response::AllMembers {
+        Response::Members {
             leased: vec![(holder(), Duration::from_secs(1))],
             local: vec![LocalMember {
                 subscription: "billing".to_owned(),
@@ -168,9 +167,18 @@ fn an_error_keeps_its_kind_message_and_context() {
 }
 
 #[test]
+fn each_record_keeps_whether_it_is_serial() {
+    let keyless = Record::from_parts(None, None, Headers::EMPTY, None);
+    let flags = [true, false, true];
+    let records = Vec::from(flags.map(|is_serial| keyless.clone().with_serial(is_serial)));
+    let decoded = decode::<Vec<Record>>(&frame(&records), BYTES_MAX).unwrap().unwrap().message;
+    assert_eq!(Vec::from_iter(decoded.iter().map(Record::is_serial)), flags);
+}
+
+#[test]
 fn the_handshake_has_a_fixed_encoding() {
     let mut expected = vec![45, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0];
-    expected.extend(b"PROCSOCK\x02\0\0\0");
+    expected.extend(b"PROCSOCK\x03\0\0\0");
     expected.extend([1, 2, u64::MAX].iter().flat_map(|number| number.to_le_bytes()));
     assert_eq!(requests()[0], expected);
 }
@@ -208,23 +216,4 @@ fn fuzz_socket_requests() {
 #[test]
 fn fuzz_socket_responses() {
     fuzz::<Response>(responses());
-}
-
-/// Asserts that each frame decodes, and encodes to the same bytes.
-pub(crate) fn check_released<M: Message>(mut frames: &[u8]) {
-    while !frames.is_empty() {
-        let decoded = decode::<M>(frames, BYTES_MAX).unwrap().unwrap();
-        let released = frames.split_off(..decoded.bytes).unwrap();
-        assert_eq!(frame(&decoded.message), released);
-    }
-}
-
-#[test]
-fn released_messages_keep_their_encoding() {
-    check_released::<Request>(include_bytes!(
-        "../../../fixtures/messages-6162ec9/socket-requests.bin"
-    ));
-    check_released::<Response>(include_bytes!(
-        "../../../fixtures/messages-6162ec9/socket-responses.bin"
-    ));
 }

@@ -1,6 +1,6 @@
 //! The file in which a primary leaves its members and their partitions to the next one.
 //!
-//! It is one frame of the protocol, with the protocol's version as its id, and padding. It is replaced atomically and
+//! It is one frame of the protocol, with the file's version as its id, and padding. It is replaced atomically and
 //! never synced, because no member survives a power cut. It exists also without members, to keep its space.
 
 use std::fs::{self, File};
@@ -8,8 +8,10 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use crate::disk::owner;
-use crate::socket::protocol::{Holder, VERSION, decode, encode};
+use crate::socket::protocol::{Holder, decode, encode};
 
+/// Not the protocol's: a member that cannot talk to this primary still runs turns until its lease ends.
+const VERSION: u64 = 2;
 const LEASES: &str = ".leases";
 const STAGED: &str = ".leases.new";
 const PAGE: usize = 4096;
@@ -18,9 +20,7 @@ const PAGE: usize = 4096;
 pub(super) fn read(folder: &Path) -> Vec<Holder> {
     let bytes = fs::read(folder.join(LEASES)).unwrap_or_default();
     let frame = decode::<Vec<Holder>>(&bytes, usize::MAX).ok().flatten();
-    frame
-        .filter(|frame| frame.id == u64::from(VERSION))
-        .map_or_else(Vec::new, |frame| frame.message)
+    frame.filter(|frame| frame.id == VERSION).map_or_else(Vec::new, |frame| frame.message)
 }
 
 /// The process and the subscription of a member whose process has not exited.
@@ -36,7 +36,7 @@ pub(super) fn write(folder: &Path, holders: Vec<Holder>) -> io::Result<()> {
         return Ok(());
     }
     let mut bytes = Vec::new();
-    encode(&mut bytes, VERSION.into(), &holders);
+    encode(&mut bytes, VERSION, &holders);
     // Allocates whole blocks, so that a longer frame fits later.
     bytes.resize(bytes.len().next_multiple_of(PAGE), 0);
     let _ = fs::remove_file(&staged);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use procession_core::{Batch, OneOrMany, Outcome, Stamp};
 
-use crate::socket::protocol::{Append, AppendResult, Response, SERIAL};
+use crate::socket::protocol::{Append, AppendResult, Response};
 
 /// The connection is not read while the waiting appends take this much memory.
 const WAITING_BYTES_MAX: usize = 4 << 20;
@@ -34,11 +34,7 @@ pub(super) enum Step {
 }
 
 impl Sequencer {
-    pub(super) fn push(&mut self, id: u64, mut append: Append) {
-        if id & SERIAL != 0 {
-            let records = append.records.into_iter();
-            append.records = records.map(|(to, record)| (to, record.with_serial(true))).collect();
-        }
+    pub(super) fn push(&mut self, id: u64, append: Append) {
         self.waiting_bytes += memory(&append);
         self.waiting.push_back((id, append));
     }

@@ -11,9 +11,7 @@ use rustix::event::{PollFd, PollFlags};
 use super::leases::{Leases, SessionId};
 use super::sequencer::{Sequencer, Step};
 use super::service::{Call, Service};
-use crate::socket::protocol::{
-    ALL_MEMBERS, Author, BadFrame, FolderId, Frame, MAGIC, Request, Response,
-};
+use crate::socket::protocol::{Author, BadFrame, FolderId, Frame, MAGIC, Request, Response};
 use crate::socket::wire::Wire;
 
 /// The limit for the first frame.
@@ -242,10 +240,7 @@ impl Session {
             }
             (_, Request::Members) => {
                 let leased = leases.list(Instant::now());
-                let response = match id & ALL_MEMBERS {
-                    0 => Response::Members { members: leased },
-                    _ => Response::AllMembers { leased, local: leases.local_members() },
-                };
+                let response = Response::Members { leased, local: leases.local_members() };
                 return self.wire.send(id, &response);
             }
             (_, Request::Producers) => {

@@ -54,7 +54,7 @@ fn a_bad_frame_or_version_ends_only_its_own_connection_with_the_cause() {
     let client = connect(log.path()).unwrap();
     let after_hello = |bytes: &[u8]| [&hello(&log, VERSION), bytes].concat();
     let cases = [
-        (hello(&log, 1), ErrorKind::Version, "version 2, but the client uses version 1"),
+        (hello(&log, 2), ErrorKind::Version, "version 3, but the client uses version 2"),
         (b"GET / HTTP/1.1\r\n\r\n".to_vec(), ErrorKind::TooLarge, "the limit is 1024"),
         (frame(&Request::Synced), ErrorKind::Corrupt, "malformed"),
         (after_hello(&[0xff; 4]), ErrorKind::TooLarge, "a frame has 4294967295 bytes"),
