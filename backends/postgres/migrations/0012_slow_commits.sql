@@ -88,6 +88,9 @@ BEGIN
 END
 $$;
 
+-- Only members without a heartbeat called it.
+DROP FUNCTION IF EXISTS procession_log_renew;
+
 -- The version of tables that were truncated, or restored without their data. It fails if only some were. Each migration
 -- replaces this function.
 CREATE OR REPLACE FUNCTION procession_log_emptied_version() RETURNS BIGINT

@@ -77,18 +77,6 @@ BEGIN
 END
 $$;
 
--- For members of the previous release, which have no heartbeat.
-CREATE FUNCTION procession_log_renew(p_subscription bytea, p_id bigint, p_author bigint, p_sequence bigint, p_lease_ms
-    bigint, p_name bytea, p_process bigint, p_is_leaving boolean, p_logs uuid[], p_counts integer[], p_logs_of uuid[],
-    p_partitions integer[], p_wanted boolean[])
-RETURNS SETOF procession_log_leaseholder
-LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
-BEGIN
-    RETURN QUERY SELECT * FROM procession_log_renew_with(p_subscription, p_id, p_author, p_sequence, p_lease_ms, p_name,
-        p_process, p_is_leaving, p_logs, p_counts, p_logs_of, p_partitions, p_wanted, NULL);
-END
-$$;
-
 -- Frees a member's partitions, and ignores its renewals from now on.
 CREATE FUNCTION procession_log_leave(p_subscription bytea, p_id bigint)
 RETURNS void

@@ -34,8 +34,7 @@ use crate::database::Database;
 /// # Timers
 /// Before each page, the relay moves the [timers](crate::Timers) and [scheduled records](crate::Outbox::enqueue_at) that
 /// are due into the outbox. They fill three quarters of a page, or an eighth while the outbox has a backlog, so neither
-/// kind of record keeps the other from flowing. A relay without the lease moves those that are a second late, because a
-/// relay of an earlier release moves none.
+/// kind of record keeps the other from flowing.
 ///
 /// # Durability
 /// A row is deleted once its record has reached the level at which the log delivers: synced for a file log, and

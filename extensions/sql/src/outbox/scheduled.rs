@@ -21,8 +21,6 @@ use crate::schema;
 const FILL_ROWS: i64 = PAGE_ROWS * 3 / 4;
 /// The due records of each round while the outbox has a backlog.
 const ROWS_MIN: i64 = PAGE_ROWS / 8;
-/// How late a record is when a relay without the lease moves it.
-const STANDBY_WAIT: Duration = Duration::from_secs(1);
 const VERB: &str = "move the due records of";
 /// The pause after a failure.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -63,14 +61,6 @@ pub(super) async fn insert<DB: Database>(
     int_at::<DB>(row, 1).map(Timestamp::from_millis).map_err(failed)
 }
 
-/// Which due records a relay moves.
-#[derive(Clone, Copy)]
-pub(super) enum Role {
-    Leader,
-    /// Moves what the leader leaves, as one of an earlier release does, and never adds to a backlog.
-    Standby,
-}
-
 /// Decides when a relay looks for due records. It keeps no wall time, so a step of any clock needs no handling.
 pub(super) struct Mover {
     interval: Duration,
@@ -86,13 +76,12 @@ impl Mover {
     pub(super) async fn poll<DB: Database>(
         &mut self,
         table: &Table<DB>,
-        role: Role,
     ) -> Result<Vec<Duration>, Error> {
         let started = Instant::now();
         if started < self.next {
             return Ok(Vec::new());
         }
-        let result = move_due(table, role).await;
+        let result = move_due(table).await;
         self.next = Instant::now()
             + match &result {
                 // An old snapshot makes an empty look slow, by the deleted rows that it must pass.
@@ -106,42 +95,31 @@ impl Mover {
     }
 }
 
-/// Whether a record has been due for `wait`.
-pub(super) async fn is_any_due<DB: Database>(
-    table: &Table<DB>,
-    wait: Duration,
-) -> Result<bool, Error> {
-    let sql = sql!("SELECT 1 WHERE (SELECT due_at_ms FROM procession_outbox_scheduled WHERE outbox = $1 ORDER BY due_at_ms LIMIT 1) <= " clock " - $2");
-    table.any(VERB, sql, &[int(wait.as_millis() as i64)]).await
+pub(super) async fn is_any_due<DB: Database>(table: &Table<DB>) -> Result<bool, Error> {
+    let sql = sql!("SELECT 1 WHERE (SELECT due_at_ms FROM procession_outbox_scheduled WHERE outbox = $1 ORDER BY due_at_ms LIMIT 1) <= " clock);
+    table.any(VERB, sql, &[]).await
 }
 
-pub(super) async fn move_due<DB: Database>(
-    table: &Table<DB>,
-    role: Role,
-) -> Result<Vec<Duration>, Error> {
-    let (wait, rows_min) = match role {
-        Role::Leader => (Duration::ZERO, ROWS_MIN),
-        Role::Standby => (STANDBY_WAIT, 0),
-    };
+pub(super) async fn move_due<DB: Database>(table: &Table<DB>) -> Result<Vec<Duration>, Error> {
     // An idle relay must not take SQLite's write lock.
-    if DB::DIALECT == Dialect::Sqlite && !is_any_due(table, wait).await? {
+    if DB::DIALECT == Dialect::Sqlite && !is_any_due(table).await? {
         return Ok(Vec::new());
     }
     let sql = by_dialect::<DB>(
-        "SELECT procession_outbox_move_due($1, $2, $3, $4, $5)",
+        "SELECT procession_outbox_move_due($1, 0, $2, $3, $4)",
         sql!("INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
         SELECT $1, key_hash, key, headers, payload, due_at_ms, -serial FROM (
             SELECT serial AS chosen, sum(size) OVER (ORDER BY due_at_ms, serial ROWS UNBOUNDED PRECEDING) - size AS bytes_before
             FROM (
                 SELECT serial, due_at_ms, length(key) + length(headers) + coalesce(length(payload), 0) AS size
-                FROM procession_outbox_scheduled WHERE outbox = $1 AND due_at_ms <= " clock " - $2 ORDER BY due_at_ms, serial
-                LIMIT max($3, $4 - (SELECT count(*) FROM (
-                    SELECT 1 FROM procession_outbox WHERE outbox = $1 AND queue = x'' LIMIT $4)))
+                FROM procession_outbox_scheduled WHERE outbox = $1 AND due_at_ms <= " clock " ORDER BY due_at_ms, serial
+                LIMIT max($2, $3 - (SELECT count(*) FROM (
+                    SELECT 1 FROM procession_outbox WHERE outbox = $1 AND queue = x'' LIMIT $3)))
             )
-        ) CROSS JOIN procession_outbox_scheduled ON serial = chosen WHERE bytes_before < $5 ORDER BY due_at_ms, serial
+        ) CROSS JOIN procession_outbox_scheduled ON serial = chosen WHERE bytes_before < $4 ORDER BY due_at_ms, serial
         RETURNING enqueued_at_ms - timestamp_ms"),
     );
-    let params = [int(wait.as_millis() as i64), int(rows_min), int(FILL_ROWS), int(PAGE_BYTES)];
+    let params = [int(ROWS_MIN), int(FILL_ROWS), int(PAGE_BYTES)];
     table
         .query(VERB, sql, &params, |row| unsigned_at::<DB>(row, 0).map(Duration::from_millis))
         .await

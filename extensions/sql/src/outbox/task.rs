@@ -16,7 +16,7 @@ use super::metered::RelayMetrics;
 use super::publisher::{Context, Publisher};
 use super::queue::{self, Entry, MAIN};
 use super::round::{Receipts, Round};
-use super::scheduled::{self, Mover, Role};
+use super::scheduled::{self, Mover};
 use super::statement::Table;
 use super::{status, timers};
 use crate::database::Database;
@@ -124,9 +124,8 @@ impl<DB: Database> Task<'_, DB> {
         if result.is_ok() {
             result = self.retry(Error::is_retryable, || self.log.info().router.settle()).await;
         }
-        let mut mover = Mover::new(STANDBY_INTERVAL);
         while result.is_ok() && !self.is_stopping() {
-            match self.lead_or_wait(&mut mover).await {
+            match self.lead_or_wait().await {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(error) if is_survivable(&error) => self.back_off(&error).await,
@@ -143,19 +142,18 @@ impl<DB: Database> Task<'_, DB> {
     }
 
     /// Returns whether a drain is complete.
-    async fn lead_or_wait(&self, mover: &mut Mover) -> Result<bool, Error> {
+    async fn lead_or_wait(&self) -> Result<bool, Error> {
         let Some(epoch) = self.lease.acquire(&self.table).await? else {
             self.failures.store(0, Relaxed);
             // In this order, because records move from the scheduled ones to the main queue, and a released key's from
             // there to its own.
             if self.settings.until_empty
-                && !scheduled::is_any_due(&self.table, Duration::ZERO).await?
+                && !scheduled::is_any_due(&self.table).await?
                 && queue::is_empty(&self.table, MAIN).await?
                 && holds::released(&self.table, i64::MIN, 1).await?.is_empty()
             {
                 return Ok(true);
             }
-            self.move_due(mover, Role::Standby).await?;
             self.pause(STANDBY_INTERVAL).await;
             return Ok(false);
         };
@@ -203,7 +201,7 @@ impl<DB: Database> Task<'_, DB> {
     async fn publish_rounds(&self, term: &mut Term) -> Result<bool, Error> {
         let mut ahead = None;
         while self.may_send() {
-            let has_moved = self.move_due(&mut term.mover, Role::Leader).await?;
+            let has_moved = self.move_due(&mut term.mover).await?;
             let page = match ahead {
                 Some(page) => page,
                 None => queue::page(&self.table, MAIN, 1, &[]).await?,
@@ -238,7 +236,7 @@ impl<DB: Database> Task<'_, DB> {
         while round.is_idle && self.may_send() {
             self.pause(self.settings.poll_interval).await;
             if term.round_started.elapsed() >= self.dead_rows.page_interval(term.idle_rounds)
-                || self.move_due(&mut term.mover, Role::Leader).await?
+                || self.move_due(&mut term.mover).await?
                 || dead_rows::has_work(&self.table, &mut term.last_id).await?
             {
                 break;
@@ -249,10 +247,10 @@ impl<DB: Database> Task<'_, DB> {
 
     /// Returns whether records were due. A failure does not keep the other records from being published, except in a
     /// drain, which must not end without them.
-    async fn move_due(&self, mover: &mut Mover, role: Role) -> Result<bool, Error> {
+    async fn move_due(&self, mover: &mut Mover) -> Result<bool, Error> {
         let lateness = match self.settings.until_empty {
-            true => scheduled::move_due(&self.table, role).await?,
-            false => mover.poll(&self.table, role).await.unwrap_or_else(|error| {
+            true => scheduled::move_due(&self.table).await?,
+            false => mover.poll(&self.table).await.unwrap_or_else(|error| {
                 self.warn(&error);
                 Vec::new()
             }),

@@ -268,8 +268,8 @@ async fn a_renewal_that_arrives_late_changes_nothing() {
     let held_after = async |sequence: u32, partition: u32| {
         let logs = "ARRAY(SELECT uuid FROM procession_logs)";
         let renew = format!(
-            "SELECT procession_log_renew('s', 1, 1, {sequence}, 10000, 'm', 1, false, {logs}, '{{4}}', {logs}, \
-             '{{{partition}}}', '{{true}}')"
+            "SELECT procession_log_renew_with('s', 1, 1, {sequence}, 10000, 'm', 1, false, {logs}, '{{4}}', {logs}, \
+             '{{{partition}}}', '{{true}}', NULL)"
         );
         execute(&db.pool, &renew).await;
         number(&db.pool, "SELECT coalesce(sum(partition), 0) FROM procession_log_owners").await

@@ -7,7 +7,7 @@ use procession_sql::OUTBOX_SEQUENCE_HEADER;
 
 use super::shop::*;
 use crate::inbox::fixtures::*;
-use crate::outbox::logs::{Warnings, commit, payloads, read_all, until};
+use crate::outbox::logs::{commit, payloads, read_all, until};
 
 /// The clock of PostgreSQL sessions that have `public` before `pg_catalog` on their search path.
 const STEPPED_CLOCK: &str = "CREATE TABLE step AS SELECT 0 AS hours;
@@ -111,19 +111,11 @@ crate::on_each_database! {
             assert_eq!((shop.consume().await, shop.fire().await), ("placed paid placed paid".into(), 0));
         }
 
-        /// Such a relay keeps the lease, and publishes whatever is in the outbox.
-        async fn a_standby_moves_the_timers_that_a_relay_of_an_earlier_release_leaves() {
+        /// A log can still have such a record.
+        async fn a_timer_fires_although_a_relay_of_an_earlier_release_numbered_it() {
             let db = test_db().await;
-            let (shop, warnings) = (Shop::new(&db.pool).await, Warnings::default());
-            execute(&db.pool, "INSERT INTO procession_outbox_leases VALUES ('orders', 1, 1, 99999999999999)").await;
+            let shop = Shop::new(&db.pool).await;
             shop.set("t", PAST, plain("rang")).await;
-            let moved = until(|| async { shop.outbox.status(&db.pool).await.unwrap().backlog == 1 });
-            let standby = shop.outbox.relay(db.pool.clone(), shop.log.clone()).on_warning(warnings.hook());
-            assert_eq!(standby.run_until(Box::pin(moved)).await.unwrap().published, 0);
-            assert_eq!(shop.list("k").await, "t!");
-
-            // It adds the row's negative number as a header.
-            execute(&db.pool, "DELETE FROM procession_outbox_leases").await;
             shop.fire().await;
             let record = read_all(&shop.log).await.remove(0).with_header(OUTBOX_SEQUENCE_HEADER, "-1");
             drain(&shop.inbox, once(&log_of([record]).await)).await;
