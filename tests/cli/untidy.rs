@@ -62,9 +62,9 @@ fn the_key_can_be_a_nested_field() {
 }
 
 #[test]
-fn other_formats_are_named() {
-    assert_refused(b"BZh91AY&SY\xc1\xc0\x80\xe2", &["bzip2"]);
-    assert_refused(b"PAR1\x15\x04\x15\xa0\xff", &["Parquet"]);
+fn binary_formats_are_refused() {
+    assert_refused(b"BZh91AY&SY\xc1\xc0\x80\xe2", &["compressed"]);
+    assert_refused(b"PAR1\x15\x04\x15\xa0\xff", &["binary data"]);
 }
 
 #[test]
@@ -73,20 +73,21 @@ fn a_row_of_millions_of_fields_is_refused_before_it_is_split() {
 }
 
 #[test]
-fn utf16_needs_no_mark_and_a_drawn_table_is_named() {
+fn utf16_needs_a_mark_or_its_name_and_a_drawn_table_is_named() {
     let folder = Folder::new();
-    for name in ["ORDER", "Sku", "PAR", "номер", "注文", "Größe"] {
-        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes =
-                Vec::from_iter(format!("{name},k\r\né,1\r\n").encode_utf16().flat_map(unit));
-            assert!(
-                folder.pipe(bytes, &format!("send log --key {name}")).ok().contains("1 record")
-            );
+    let orders = [("utf-16le", u16::to_le_bytes as fn(_) -> _), ("utf-16be", u16::to_be_bytes)];
+    for name in ["ORDER", "Sku", "PAR", "номер", "注文", "Größe", "上海"] {
+        for (label, unit) in orders {
+            let bytes = |mark: &str| {
+                Vec::from_iter(format!("{mark}{name},k\r\né,1\r\n").encode_utf16().flat_map(unit))
+            };
+            let send = format!("send log --key {name}");
+            assert!(folder.pipe(bytes("\u{feff}"), &send).ok().contains("1 record"));
+            folder.pipe(bytes(""), &send).fails(&["--encoding"]);
+            let named = folder.pipe(bytes(""), &format!("{send} --encoding {label}"));
+            assert!(named.ok().contains("1 record"));
         }
     }
-    // Its first four bytes are also a line of ASCII, after which a pipe must not wait.
-    let bytes = Vec::from_iter("上海,k\r\né,1\r\n".encode_utf16().flat_map(u16::to_le_bytes));
-    folder.pipe(bytes, "send log --key k").fails(&["UTF-16 without a byte order mark"]);
     for table in [" k | n\n---+---\n a | 1\n(1 row)\n", " k\n---\n a\n b\n(2 rows)\n"] {
         folder.write("table", table);
         folder.run("send log --key k --file table").fails(&["psql --csv", "Sent 0"]);

@@ -8,7 +8,7 @@ use std::fmt;
 pub enum ErrorKind {
     /// Reading failed.
     Io,
-    /// The bytes are not valid in the detected or chosen encoding.
+    /// The bytes are not text in the encoding, which is UTF-8 by default.
     Encoding,
     /// A row exceeds the size limit.
     TooLarge,

@@ -57,7 +57,8 @@ fn check(input: &[u8]) -> bool {
 }
 
 fn fuzzer(texts: &[&str]) -> Fuzzer {
-    let utf16 = |encode: fn(u16) -> [u8; 2]| texts[0].encode_utf16().flat_map(encode).collect();
+    let marked = format!("\u{feff}{}", texts[0]);
+    let utf16 = |encode: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(encode).collect();
     let utf8 = texts.iter().map(|text| text.as_bytes().to_vec());
     // A reader has two buffers of 64 KiB.
     Fuzzer::new(utf8.chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]))

@@ -14,8 +14,8 @@
 //!
 //! # Both formats
 //! - The input is JSON Lines if its first character other than white space is `{`, and CSV otherwise.
-//! - UTF-8 and UTF-16 are detected, with or without a byte order mark. Other encodings cannot be
-//!   told apart reliably, so they need [`Options::encoding`].
+//! - The encoding is UTF-8, or UTF-16 if the input starts with its byte order mark. Any other needs
+//!   [`Options::encoding`].
 //! - Lines end with LF, CRLF or CR, and a quoted value keeps its own. Blank lines are skipped.
 //! - A field name matches in any letter case, unless another one matches exactly.
 //! - In JSON, `order.id` is the field of that name, or else the field `id` of the object `order`.
@@ -46,8 +46,7 @@
 //!   from `1000`.
 //! - There are at most ten notes of each kind. `procession send` prints them on standard error,
 //!   with their lines.
-//! - Compressed files, spreadsheets, Parquet and other binary formats are an error that names the
-//!   format.
+//! - Compressed files, spreadsheets and other binary formats are an error.
 //! - A line above 16 MiB or 250,000 fields is an error.
 
 mod csv;
@@ -56,7 +55,6 @@ mod error;
 mod fuzz;
 mod json;
 mod lines;
-mod magic;
 mod names;
 mod notes;
 mod reader;

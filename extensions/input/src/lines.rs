@@ -1,11 +1,10 @@
 //! Decodes bytes into numbered lines of bounded length.
 
-use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::error::{Error, ErrorKind};
-use crate::magic;
 use crate::notes::{Note, Notes};
 
 /// The limit of a line, and of a CSV row that spans lines, in bytes of UTF-8.
@@ -26,7 +25,7 @@ enum State {
 }
 
 pub(crate) struct Lines<R> {
-    input: BufReader<Chain<Cursor<Vec<u8>>, R>>,
+    input: BufReader<R>,
     decoder: Decoder,
     state: State,
     decoded: String,
@@ -36,28 +35,29 @@ pub(crate) struct Lines<R> {
     ends: [&'static str; 2],
     /// The number of the line that is being read.
     number: u64,
+    first_with_nul: Option<u64>,
     pub(crate) notes: Notes,
 }
 
 impl<R: Read> Lines<R> {
     /// A byte order mark overrides `encoding`.
-    pub(crate) fn new(mut input: R, encoding: Option<&'static Encoding>) -> Result<Self, Error> {
-        let start = magic::read_start(&mut input);
-        let start = start.map_err(|e| Error::new(ErrorKind::Io, 1, e.to_string()))?;
-        if let Some(what) = magic::unreadable(&start) {
-            return Err(Error::malformed(1, format!("the input is {what}")));
-        }
-        let detected = magic::utf16(&start).unwrap_or(UTF_8);
-        Ok(Self {
-            input: BufReader::with_capacity(64 << 10, Cursor::new(start).chain(input)),
-            decoder: encoding.unwrap_or(detected).new_decoder(),
+    pub(crate) fn new(input: R, encoding: Option<&'static Encoding>) -> Self {
+        Self {
+            input: BufReader::with_capacity(64 << 10, input),
+            decoder: encoding.unwrap_or(UTF_8).new_decoder(),
             state: State::Reading,
             decoded: String::with_capacity(64 << 10),
             taken: 0,
             ends: ["", ""],
             number: 1,
+            first_with_nul: None,
             notes: Notes::default(),
-        })
+        }
+    }
+
+    /// Fails if a line so far had a NUL inside. UTF-16 that is read as UTF-8 has one beside each ASCII character.
+    pub(crate) fn check_is_text(&self) -> Result<(), Error> {
+        self.first_with_nul.map_or(Ok(()), |line| Err(not_text(line)))
     }
 
     /// The next line that is not blank, without the byte order marks and padding that concatenating files leaves.
@@ -65,6 +65,9 @@ impl<R: Read> Lines<R> {
         while let Some(mut line) = self.next_line()? {
             let marks = line.text.len() - line.text.trim_start_matches(['\u{feff}', '\0']).len();
             line.text.drain(..marks);
+            if line.text.contains('\0') {
+                self.first_with_nul.get_or_insert(line.number);
+            }
             // Old Windows programs end a file with Ctrl-Z.
             if !line.text.chars().all(|c| c.is_whitespace() || c == '\u{1a}') {
                 return Ok(Some(line));
@@ -128,12 +131,17 @@ impl<R: Read> Lines<R> {
                 State::Reading => {}
                 State::Ended => return Ok(false),
                 State::Invalid if line.contains(|c: char| c.is_ascii_control() && c != '\t') => {
-                    let cause = "the input is binary data, or UTF-16 without a byte order mark; expected CSV or JSON Lines in UTF-8";
-                    return Err(Error::malformed(self.number, cause));
+                    return Err(not_text(self.number));
                 }
                 State::Invalid => {
                     let name = self.decoder.encoding().name();
-                    let cause = format!("the text is not valid {name}; save the file as UTF-8");
+                    let advice = match self.number {
+                        1 => {
+                            "if it is a spreadsheet or is compressed, export or extract it as CSV; otherwise save the file as UTF-8"
+                        }
+                        _ => "save the file as UTF-8",
+                    };
+                    let cause = format!("the text is not valid {name}; {advice}");
                     return Err(Error::new(ErrorKind::Encoding, self.number, cause));
                 }
             }
@@ -154,4 +162,10 @@ impl<R: Read> Lines<R> {
         }
         Ok(true)
     }
+}
+
+fn not_text(line: u64) -> Error {
+    let cause = "the input is binary data, such as a spreadsheet or a compressed file, or UTF-16 without a byte \
+                 order mark; save it as CSV or JSON Lines in UTF-8";
+    Error::new(ErrorKind::Encoding, line, cause)
 }

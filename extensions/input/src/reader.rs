@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use encoding_rs::Encoding;
 
 use crate::csv::Table;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::json;
 use crate::lines::{Line, Lines};
 use crate::row::Row;
@@ -76,8 +76,10 @@ impl<R: Read> Reader<R> {
     /// If reading fails, the input is neither CSV nor JSON Lines, or a required column is missing.
     pub fn new(input: R, required: &[&str], options: Options) -> Result<Self, Error> {
         let required: Vec<_> = required.iter().map(|name| (*name).to_owned()).collect();
-        let mut lines = Lines::new(input, options.encoding)?;
-        let body = match (lines.next_filled()?, options.header_line) {
+        let mut lines = Lines::new(input, options.encoding);
+        let first = lines.next_filled()?;
+        lines.check_is_text()?;
+        let body = match (first, options.header_line) {
             (None, _) => Body::Empty,
             (Some(first), Some(number)) => {
                 Body::Csv(Box::new(Table::at(number.get(), first, &mut lines, &required)?))
@@ -87,7 +89,14 @@ impl<R: Read> Reader<R> {
                 let cause = "the input is a JSON array; convert it with `jq -c '.[]'`";
                 return Err(Error::malformed(first.number, cause));
             }
-            (Some(first), _) => Body::Csv(Box::new(Table::find(first, &mut lines, &required)?)),
+            (Some(first), _) => match Table::find(first, &mut lines, &required) {
+                Ok(table) => Body::Csv(Box::new(table)),
+                // One byte of a UTF-16 character may have ended the first line before any NUL.
+                Err(error) if error.kind() == ErrorKind::MissingField => {
+                    return lines.check_is_text().and(Err(error));
+                }
+                Err(error) => return Err(error),
+            },
         };
         Ok(Self { lines, required, body, failed: false })
     }

@@ -61,11 +61,19 @@ fn common_variants_give_the_rows_of_the_clean_file() {
 }
 
 #[test]
-fn utf_16_is_detected_and_other_encodings_are_named() {
-    for text in [CLEAN.to_owned(), format!("\u{feff}{CLEAN}")] {
-        for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes: Vec<_> = text.encode_utf16().flat_map(bytes_of).collect();
-            assert_eq!(read(bytes).unwrap(), ROWS);
+fn utf_16_needs_its_mark_and_other_encodings_are_named() {
+    let utf16 = |text: &str, bytes_of: fn(u16) -> [u8; 2]| -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes_of).collect()
+    };
+    let orders = [("utf-16le", u16::to_le_bytes as fn(_) -> _), ("utf-16be", u16::to_be_bytes)];
+    for (label, bytes_of) in orders {
+        assert_eq!(read(utf16(&format!("\u{feff}{CLEAN}"), bytes_of)).unwrap(), ROWS);
+        let options = Options::default().encoding(label).unwrap();
+        assert_eq!(read_with(&utf16(CLEAN, bytes_of)[..], "id", options).unwrap(), ROWS);
+        for text in [CLEAN, "\r\nid\r\n1", "{\"id\":1}", "номер,id\n", "注文,id\n", "上海,id\n"]
+        {
+            let error = read(utf16(text, bytes_of)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Encoding, "{label} {text:?}: {error}");
         }
     }
     let latin = b"id\nBrot\nK\xe4se\n";
@@ -125,15 +133,23 @@ fn the_format_is_reported() {
 
 #[test]
 fn an_error_names_the_line_and_the_cause() {
-    let cases: [(&[u8], &str); 26] = [
+    let cases: [(&[u8], &str); 28] = [
         (b"id,a,b\n1,x,y\n\nB,ID,a\n", "line 4: \"B,ID,a\" is another header"),
         (b"id,a,b\n1,x,y\nid,a,c\n", "line 3: \"id,a,c\" is another header"),
         (b"id,ascending\nid,a\n1,x\n", "line 2: both \"id,a\" and line 1 could be the header"),
         (b"Key,id\nYear,2024\nid,a\n", "line 3: both \"id,a\" and line 1"),
-        (b"BZh1", "line 1: the input is compressed with bzip2"),
-        (b"\xfd7zXZ\0", "line 1: the input is compressed with xz"),
-        (b"SQLite format 3\0", "line 1: the input is an SQLite database"),
-        (b"PAR1\x15", "line 1: the input is a Parquet file"),
+        (
+            b"BZh91AY&SY\xc1",
+            "line 1: the text is not valid UTF-8; if it is a spreadsheet or is compressed",
+        ),
+        (b"\xd0\xcf\x11\xe0", "line 1: the text is not valid UTF-8; if it is a spreadsheet"),
+        (
+            b"\x1f\x8b\x08\0",
+            "line 1: the input is binary data, such as a spreadsheet or a compressed file",
+        ),
+        (b"\xff\xfe\0\0i\0\0\0d\0\0\0", "line 1: the input is binary data"),
+        (b"SQLite format 3\0\x10\0\x01", "line 1: the input is binary data"),
+        (b"PAR1\x15\x04\x15\xa0", "line 1: the input is binary data"),
         (b"PAR1,PAR2\n", "line 1: no column"),
         (b"\x7fELF\x02\x01\xff", "line 1: the input is binary data"),
         (b"Title\nname,age\nAnn,7\n", "line 2: no column \"id\" in \"name,age\""),
@@ -144,7 +160,7 @@ fn an_error_names_the_line_and_the_cause() {
         (b"id,a\n1,\"x\n2,y\n", "line 2: a quote is never closed"),
         (b"id,a\n1,\"x\n2,\"y\"\n", "line 2: text follows a closing quote"),
         (b"id,a\n1,\xc3", "line 2: the text is not valid UTF-8"),
-        (b"PK\x03\x04", "line 1: the input is a spreadsheet"),
+        (b"PK\x03\x04\x14\0\x06", "line 1: the input is binary data, such as a spreadsheet"),
         (b"\n[{\"id\":1}]", "line 2: the input is a JSON array"),
         (b"{\n\"id\":1\n}", "line 1: invalid JSON"),
         (b"{\"id\":1}\n{\"id\":2},\n", "line 2: invalid JSON: trailing characters at column 9"),

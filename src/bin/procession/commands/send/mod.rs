@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// The partition count of a new file log [default: 8]; an existing log must have it, or have had it before a resize
     #[arg(long, value_name = "N")]
     partitions: Option<NonZeroU32>,
-    /// The encoding of input that is not UTF-8 or UTF-16, such as windows-1252
+    /// The encoding of input that is not UTF-8 and has no byte order mark, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<Options>,
     /// The line of a CSV file that has the column names [default: the first with the key's column]

@@ -154,7 +154,9 @@ fn key_of(field: &str, text: &str) -> Result<GroupKey, String> {
 
 fn unreadable(name: &str, error: &Error) -> String {
     let advice = match error.kind() {
-        ErrorKind::Encoding => ", or pass its encoding, such as `--encoding windows-1252`",
+        ErrorKind::Encoding => {
+            ", or pass its encoding, such as `--encoding windows-1252` or `utf-16le`"
+        }
         ErrorKind::AmbiguousHeader => ", or pass its line as `--header-line N`",
         _ => "",
     };
