@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use procession::admin::messages::{Outcome, Refused};
 use procession::{ErrorKind, GroupKey};
 use serde::Deserialize as _;
@@ -143,18 +144,15 @@ impl Server {
     }
 }
 
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':');
+
 /// The parameters of a request.
 #[derive(Debug, Default)]
 pub(super) struct Query(Vec<String>);
 
 impl Query {
     pub(super) fn with(mut self, name: &str, value: impl ToString) -> Self {
-        let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        self.0
-            .push(format!("{name}={}", value.to_string().bytes().map(encode).collect::<String>()));
+        self.0.push(format!("{name}={}", utf8_percent_encode(&value.to_string(), ENCODED)));
         self
     }
 
