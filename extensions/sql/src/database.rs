@@ -188,7 +188,7 @@ driver!(
 #[cfg(feature = "sqlite")]
 fn hex_array(values: &[Option<&[u8]>]) -> String {
     let item = |value: &Option<&[u8]>| {
-        value.map_or_else(|| "null".into(), |it| format!("\"{}\"", hex::encode(it)))
+        value.map_or_else(|| "null".into(), |it| format!("\"{}\"", const_hex::encode(it)))
     };
     format!("[{}]", values.iter().map(item).collect::<Vec<_>>().join(","))
 }

@@ -97,11 +97,7 @@ impl<'a> Round<'a> {
 
 /// A constant of type BYTEA. With `E`, the backslash does not depend on `standard_conforming_strings`.
 fn bytes(name: &str) -> String {
-    let mut digits = String::with_capacity(2 * name.len());
-    for byte in name.bytes() {
-        _ = write!(digits, "{byte:02x}");
-    }
-    format!(r"E'\\x{digits}'::BYTEA")
+    format!(r"E'\\x{}'::BYTEA", const_hex::encode(name))
 }
 
 /// A constant that takes the type of its parameter.

@@ -1,6 +1,5 @@
 //! One request, which can run in this process and on its peers.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -77,8 +76,8 @@ impl Call<'_> {
 
     /// What each peer knows about a tenant, whatever the route of this request.
     pub(super) async fn ask_about_tenant(&self, name: &GroupKey) -> Vec<Replica<MemberTenant>> {
-        let mut target = local_target("/api/tenant", self.consumer) + "&tenant_hex=";
-        name.as_bytes().iter().for_each(|byte| _ = write!(target, "{byte:02x}"));
+        let target = local_target("/api/tenant", self.consumer);
+        let target = format!("{target}&tenant_hex={}", const_hex::encode(name.as_bytes()));
         let forwarded = Forwarded::default();
         let question = Question { method: "GET", target, forwarded, within: PROMPT };
         self.directory.ask_again(self.find_peers().await, &question).await

@@ -1,6 +1,5 @@
 //! Formats and parses group keys, payloads and log positions.
 
-use std::fmt::Write as _;
 use std::sync::OnceLock;
 
 use procession::{GroupKey, Offset, Partition};
@@ -100,21 +99,14 @@ pub(crate) fn error_text(text: &str) -> Result<String, &'static str> {
 
 /// `hex:` and two digits per byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(HEX.to_owned(), |mut name, byte| {
-        // Writing into a string never fails.
-        let _ = write!(name, "{byte:02x}");
-        name
-    })
+    format!("{HEX}{}", const_hex::encode(bytes))
 }
 
 /// Parses text or `hex:` digits, whatever the key format is.
 pub(crate) fn group(name: &str) -> Result<GroupKey, String> {
     let Some(digits) = name.strip_prefix(HEX) else { return Ok(name.into()) };
-    let wrong = || format!("{digits:?} is not valid hex; use two digits per byte");
-    let digit = |c: &u8| char::from(*c).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let digits: Option<Vec<u8>> = digits.as_bytes().iter().map(digit).collect();
-    let digits = digits.filter(|digits| digits.len() % 2 == 0).ok_or_else(wrong)?;
-    Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect::<Vec<_>>().into())
+    let wrong = |_| format!("{digits:?} is not valid hex; use two digits per byte");
+    const_hex::decode(digits).map(GroupKey::from).map_err(wrong)
 }
 
 /// Parses a `PARTITION:OFFSET`.

@@ -33,7 +33,11 @@ impl Timer {
     #[doc(hidden)]
     #[must_use]
     pub fn id(&self) -> String {
-        format!("{}-{}", hex::encode(&self.token.id), String::from_utf8_lossy(&self.token.event_id))
+        format!(
+            "{}-{}",
+            const_hex::encode(&self.token.id),
+            String::from_utf8_lossy(&self.token.event_id)
+        )
     }
 }
 
@@ -87,7 +91,7 @@ impl Outbox {
         id: &str,
     ) -> Result<bool, Error> {
         let (id, event_id) = id.split_once('-').unwrap_or_default();
-        let id = hex::decode(id).unwrap_or_default();
+        let id = const_hex::decode(id).unwrap_or_default();
         let params = [bytes(&id), Param::Text(None), bytes(event_id.as_bytes())];
         schema::check(pool).await?;
         let deleted = transact(pool, &[(delete_sql::<DB>(), &params)]).await;

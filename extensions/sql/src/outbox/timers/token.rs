@@ -25,7 +25,7 @@ pub(crate) struct Token {
 impl Token {
     /// `None` for an ordinary record. Damaged headers give a token that no timer has.
     pub(crate) fn of(headers: &Headers) -> Option<Self> {
-        let id = hex::decode(headers.get(ID_HEADER)?).unwrap_or_default();
+        let id = const_hex::decode(headers.get(ID_HEADER)?).unwrap_or_default();
         Some(Self { id, event_id: headers.get(EVENT_ID_HEADER).unwrap_or_default().to_vec() })
     }
 
@@ -38,7 +38,7 @@ impl Token {
         without_headers(record, &[EVENT_ID_HEADER, TIMER_HEADER, ID_HEADER, OUTBOX_SEQUENCE_HEADER])
             .with_header(EVENT_ID_HEADER, &self.event_id)
             .with_header(TIMER_HEADER, name)
-            .with_header(ID_HEADER, hex::encode(&self.id))
+            .with_header(ID_HEADER, const_hex::encode(&self.id))
     }
 
     /// Deletes the timer if it still has this setting and belongs to `subscription`. Returns the milliseconds since it
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn the_stored_ids_are_stable() {
         assert_eq!(
-            hex::encode(super::id("orders", b"order-7", "billing", "unpaid")),
+            const_hex::encode(super::id("orders", b"order-7", "billing", "unpaid")),
             "2130feb9ee2b37c43f6f9a744a2ae84011df9c7383d8d9ec2d87863d9d979503"
         );
     }
