@@ -378,8 +378,9 @@ where
 
 /// A UUID that was selected as text.
 pub(crate) fn uuid_at(row: &PgRow, index: usize) -> Result<LogUuid, Error> {
-    let number = u128::from_str_radix(&column::<&str>(row, index)?.replace('-', ""), 16);
-    number.map(LogUuid::from_u128).map_err(|error| unexpected(sqlx::Error::Decode(error.into())))
+    let uuid = uuid::Uuid::try_parse(column(row, index)?);
+    let uuid = uuid.map_err(|error| unexpected(sqlx::Error::Decode(error.into())))?;
+    Ok(LogUuid::from_u128(uuid.as_u128()))
 }
 
 /// A number as a BIGINT, or the highest one.

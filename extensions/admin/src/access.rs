@@ -158,9 +158,7 @@ impl Grant {
     }
 }
 
-/// 128 random bits in hexadecimal.
+/// A random UUID as 32 hexadecimal digits.
 pub(crate) fn random_id() -> String {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id).expect("the operating system has random numbers");
-    format!("{:032x}", u128::from_ne_bytes(id))
+    uuid::Uuid::new_v4().simple().to_string()
 }

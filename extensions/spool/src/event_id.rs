@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use procession_core::Record;
+use uuid::Uuid;
 
-/// Counts up from a random 128-bit number. Nothing is stored, so a restored or copied folder repeats no id.
+/// Counts up from a random UUID. Nothing is stored, so a restored or copied folder repeats no id.
 #[derive(Debug)]
 pub(crate) struct EventIds {
     base: u128,
@@ -13,9 +14,7 @@ pub(crate) struct EventIds {
 
 impl EventIds {
     pub(crate) fn new() -> Self {
-        let mut base = [0; 16];
-        getrandom::fill(&mut base).expect("the operating system has random numbers");
-        Self { base: u128::from_ne_bytes(base), count: AtomicU64::new(0) }
+        Self { base: Uuid::new_v4().as_u128(), count: AtomicU64::new(0) }
     }
 
     pub(crate) fn next(&self) -> u128 {

@@ -35,10 +35,7 @@ impl KeyFormat {
         match self {
             Self::Int => Some(i32::from_be_bytes(bytes.try_into().ok()?).to_string()),
             Self::Long => Some(i64::from_be_bytes(bytes.try_into().ok()?).to_string()),
-            Self::Uuid => {
-                let hex = format!("{:032x}", u128::from_be_bytes(bytes.try_into().ok()?));
-                Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
-            }
+            Self::Uuid => Some(uuid::Uuid::from_slice(bytes).ok()?.to_string()),
             Self::AvroString => {
                 let (length, rest) = avro_long(unframed(bytes)?)?;
                 let text = str::from_utf8(rest).ok()?;
@@ -64,10 +61,7 @@ impl KeyFormat {
         match self {
             Self::Int => Some(text.parse::<i32>().ok()?.to_be_bytes().into()),
             Self::Long => Some(text.parse::<i64>().ok()?.to_be_bytes().into()),
-            Self::Uuid => {
-                let bytes = u128::from_str_radix(&text.replace('-', ""), 16).ok()?.to_be_bytes();
-                self.decode(&bytes)?.eq_ignore_ascii_case(text).then(|| bytes.into())
-            }
+            Self::Uuid => Some(text.parse::<uuid::fmt::Hyphenated>().ok()?.into_uuid().into()),
             Self::AvroString | Self::AvroLong | Self::Json(_) => None,
         }
     }

@@ -38,7 +38,6 @@ pub(super) fn text(log: LogUuid) -> String {
 }
 
 fn uuid(text: &str) -> Result<LogUuid, Error> {
-    let number = u128::from_str_radix(&text.replace('-', ""), 16);
     let corrupt = |cause| Error::new(ErrorKind::Corrupt, "decode the id of a log").caused_by(cause);
-    number.map(LogUuid::from_u128).map_err(corrupt)
+    Ok(LogUuid::from_u128(uuid::Uuid::try_parse(text).map_err(corrupt)?.as_u128()))
 }

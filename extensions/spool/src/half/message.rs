@@ -43,8 +43,7 @@ impl FromStr for HalfId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let valid = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16).ok().filter(|_| valid).map(Self).ok_or_else(|| {
+        text.parse::<uuid::fmt::Simple>().map(|id| Self(id.as_uuid().as_u128())).map_err(|_| {
             Error::new(ErrorKind::Config, format!("parse the half message id {text:?}"))
                 .with_hint("expected 32 hexadecimal digits")
         })

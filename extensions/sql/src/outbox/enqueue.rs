@@ -188,11 +188,9 @@ async fn warn_if_slow<T>(outbox: &str, insert: impl Future<Output = T> + Send) -
     }
 }
 
-/// 128 random bits in hexadecimal. They do not depend on the database, which may be restored or recreated.
+/// A random UUID as 32 hexadecimal digits. It does not depend on the database, which may be restored or recreated.
 pub(super) fn new_event_id() -> String {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id).expect("the operating system has random numbers");
-    format!("{:032x}", u128::from_ne_bytes(id))
+    uuid::Uuid::new_v4().simple().to_string()
 }
 
 fn operation(outbox: &str) -> String {
