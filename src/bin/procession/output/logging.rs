@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
-use tracing::{Event, Level, Metadata, Subscriber, span};
+use tracing::{Event, Level, Metadata, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use super::messages;
 
@@ -36,8 +37,9 @@ static IF_STUCK: OnceLock<&str> = OnceLock::new();
 
 /// Prints the library's warnings, after passing their text through `hide_secrets`.
 pub(crate) fn install(hide_secrets: fn(String) -> String) {
+    let subscriber = tracing_subscriber::registry().with(Events { hide_secrets });
     // It fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(Events { hide_secrets });
+    let _ = tracing::subscriber::set_global_default(subscriber);
 }
 
 /// Also prints retries and recoveries, and the consumer's warnings at a limited rate, so that the command needs no
@@ -72,8 +74,8 @@ struct Events {
     hide_secrets: fn(String) -> String,
 }
 
-impl Subscriber for Events {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+impl<S: Subscriber> Layer<S> for Events {
+    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
         let (level, target) = (*metadata.level(), metadata.target());
         if target == KAFKA_TARGET && DEBUGS_KAFKA.load(Ordering::Relaxed) {
             return !metadata.is_span();
@@ -92,7 +94,7 @@ impl Subscriber for Events {
         Some(if DEBUGS_KAFKA.load(Ordering::Relaxed) { LevelFilter::DEBUG } else { level_max() })
     }
 
-    fn event(&self, event: &Event<'_>) {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
         match fields.values.get(HOOK_FIELD).and_then(Value::as_str) {
@@ -111,18 +113,6 @@ impl Subscriber for Events {
         }
         messages::print(*event.metadata().level(), &(self.hide_secrets)(message), fields.values);
     }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-
-    fn enter(&self, _: &span::Id) {}
-
-    fn exit(&self, _: &span::Id) {}
 }
 
 #[derive(Default)]
