@@ -20,49 +20,61 @@ mod unix {
     use std::os::fd::AsFd;
     use std::os::unix::fs::FileTypeExt;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::sync::{Arc, LazyLock};
+    use std::sync::{Mutex, PoisonError};
     use std::{io, process, thread};
 
+    use async_signal::{Signal, Signals};
+    use futures::executor::block_on_stream;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
-    use signal_hook::consts::{SIGINT, SIGTERM};
-    use signal_hook::iterator::Signals;
 
     use crate::error::CliError;
 
-    /// Cleared once the command handles signals itself.
-    static EXITS_AT_ONCE: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
+    type Action = Box<dyn FnOnce() + Send>;
+
+    /// The arguments of [`on_signal`]. Without them, the first signal ends the process.
+    static ACTIONS: Mutex<Option<[Action; 2]>> = Mutex::new(None);
 
     /// The kernel drops a signal for process 1 of a container unless that has a handler.
     pub(crate) fn exit_on_signal_as_init() {
         if process::id() == 1 {
-            for signal in [SIGINT, SIGTERM] {
-                // It fails only for a signal that cannot be handled.
-                let _ = signal_hook::flag::register_conditional_shutdown(
-                    signal,
-                    128 + signal,
-                    Arc::clone(&EXITS_AT_ONCE),
-                );
-            }
+            // A command that needs signals tries again, and reports the error.
+            let _ = listen();
         }
     }
 
     /// Calls `first` at the first SIGINT or SIGTERM. At the second, calls `second` and exits with
-    /// 128 plus the signal's number.
+    /// 128 plus the signal's number. Call it at most once.
     pub(crate) fn on_signal(
         first: impl FnOnce() + Send + 'static,
         second: impl FnOnce() + Send + 'static,
     ) -> Result<(), CliError> {
-        let signals = Signals::new([SIGINT, SIGTERM]);
-        let mut signals = signals.map_err(|e| format!("cannot handle signals: {e}"))?;
-        EXITS_AT_ONCE.store(false, Ordering::SeqCst);
+        *ACTIONS.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some([Box::new(first), Box::new(second)]);
+        listen()
+    }
+
+    /// Starts the thread that waits for signals, unless it runs already.
+    fn listen() -> Result<(), CliError> {
+        static IS_LISTENING: AtomicBool = AtomicBool::new(false);
+        if IS_LISTENING.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let signals = Signals::new([Signal::Int, Signal::Term]);
+        let signals = signals.map_err(|e| format!("cannot handle signals: {e}"))?;
         spawn(move || {
-            let mut signals = signals.forever();
-            signals.next();
-            first();
-            let signal = signals.next().unwrap_or(SIGINT);
-            second();
-            process::exit(128 + signal);
-        })
+            let mut signals = block_on_stream(signals);
+            let mut next = || signals.next().and_then(Result::ok).unwrap_or(Signal::Int);
+            let mut signal = next();
+            let actions = ACTIONS.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some([first, second]) = actions {
+                first();
+                signal = next();
+                second();
+            }
+            process::exit(128 + signal as i32);
+        })?;
+        IS_LISTENING.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Calls `closed` when standard output has lost its reader, even if nothing is being written.
