@@ -64,7 +64,7 @@ fn check_limits(folder: &Folder, log: &str) {
         json!([3_600_000, 2_000_000_000])
     );
     folder.ok(&format!("retention {log} --retain-for none"));
-    for bad in ["for 7", "for 0s", "bytes 0", "bytes 1.5GB", "bytes 99999999999TB", "bytes 5d"] {
+    for bad in ["for 7", "for 0s", "bytes 0", "bytes 1,5GB", "bytes 99999999999TB", "bytes 5d"] {
         folder.refuses(&format!("retention {log} --retain-{bad}"), 2, "or `none`");
     }
     assert_eq!(

@@ -189,7 +189,7 @@ fn parse_size(text: &str) -> Result<Limit<u64>, &'static str> {
         return Ok(Limit(None));
     }
     let limit = size::parse(text).map(|it| Limit(Some(it)));
-    limit.ok_or("expected a whole number above 0 and a unit, such as 500MB or 50GiB, or `none`")
+    limit.ok_or("expected a number above 0 and a unit, such as 500MB or 50GiB, or `none`")
 }
 
 fn format_age(ms: u64) -> String {

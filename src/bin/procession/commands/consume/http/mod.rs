@@ -128,5 +128,5 @@ impl Push {
 
 fn bytes(text: &str) -> Result<NonZeroUsize, &'static str> {
     let bytes = size::parse(text).and_then(|it| NonZeroUsize::new(it.try_into().ok()?));
-    bytes.ok_or("expected a whole number above 0, such as 65536, 500kB or 1MiB")
+    bytes.ok_or("expected a size above 0, such as 65536, 500kB or 1MiB")
 }
