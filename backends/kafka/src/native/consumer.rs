@@ -17,7 +17,7 @@ use super::event::{allow_new_group, locations};
 use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
 use crate::config::{Config, Tokens};
-use crate::support::errors::{is_auth_failure, is_no_response};
+use crate::support::errors::{is_auth_failure, is_no_response, with_advice};
 use crate::support::lock;
 use crate::support::logging::log_transient;
 
@@ -255,7 +255,7 @@ unsafe extern "C" fn failed(
     monitor: *mut c_void,
 ) {
     // SAFETY: librdkafka passes a NUL-terminated string and the client's context.
-    let (reason, monitor) = unsafe { (text(reason), &*monitor.cast::<Monitor>()) };
+    let (reason, monitor) = unsafe { (with_advice(text(reason)), &*monitor.cast::<Monitor>()) };
     let code = Code::from(RawCode(code));
     // This one only follows from the failures of single brokers.
     if code == Code::AllBrokersDown {

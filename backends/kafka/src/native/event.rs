@@ -8,6 +8,7 @@ use rdkafka::{TopicPartitionList, bindings};
 use super::code::{self, RawCode};
 use super::ffi::{array, lent, logged, result, text};
 use super::message::Message;
+use crate::support::errors::with_advice;
 
 /// One event, freed when it is dropped.
 #[derive(Debug)]
@@ -89,7 +90,7 @@ impl Event {
             match location {
                 Some(location) if code == Code::PartitionEOF => EventKind::End(location),
                 location => {
-                    let reason = text(bindings::rd_kafka_event_error_string(event));
+                    let reason = with_advice(text(bindings::rd_kafka_event_error_string(event)));
                     EventKind::Failed { code, reason, location }
                 }
             }

@@ -33,6 +33,7 @@ use super::throttle::Throttle;
 use super::topics::{TopicId, topic_ids};
 use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
+use crate::support::errors::with_advice;
 use crate::support::lock;
 use crate::support::wording::{CHANGED_ID, HEARTBEAT_FAILED, NO_CONSUMER_PROTOCOL, REQUEST_FAILED};
 
@@ -505,7 +506,8 @@ unsafe extern "C" fn failed(
     // SAFETY: librdkafka calls this with a live client and a NUL-terminated string.
     unsafe {
         let code = Code::from(RawCode(code));
-        enqueue(client, EventKind::Failed { code, reason: text(reason), location: None });
+        let reason = with_advice(text(reason));
+        enqueue(client, EventKind::Failed { code, reason, location: None });
     }
 }
 

@@ -239,6 +239,17 @@ pub(crate) const fn is_no_response(code: Code) -> bool {
     )
 }
 
+/// Adds advice to librdkafka's reason for a failure. It blames the CA for every certificate that it cannot verify.
+pub(crate) fn with_advice(mut reason: String) -> String {
+    if reason.contains(wording::NOT_VERIFIED) {
+        reason.push_str(
+            "; if the CA is right, check that the certificate has the broker's host name as a subjectAltName, \
+             because OpenSSL 4.1 ignores the common name",
+        );
+    }
+    reason
+}
+
 /// Whether a connection failed on credentials or certificates.
 pub(crate) fn is_auth_failure(code: Code, reason: &str) -> bool {
     matches!(
@@ -270,6 +281,18 @@ pub(crate) fn is_transient_auth_error(code: Code, reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unverified_certificate_gets_advice_on_its_names() {
+        let unverified = "ssl://kafka:9093/bootstrap: SSL handshake failed: error:0A000086:SSL routines::certificate \
+                          verify failed: broker certificate could not be verified, verify that ssl.ca.location is \
+                          correctly configured or root CA certificates are installed (install ca-certificates package)";
+        let reason = with_advice(unverified.to_owned());
+        assert!(reason.starts_with(unverified) && reason.contains("subjectAltName"), "{reason}");
+        assert!(is_auth_failure(Code::SSL, &reason));
+        let other = "SASL authentication error: Invalid username or password";
+        assert_eq!(with_advice(other.to_owned()), other);
+    }
 
     /// A build with TLS never gets this message. `scripts/check-dependencies` finds it in librdkafka's source.
     #[test]

@@ -22,6 +22,7 @@ pub(crate) const NO_BROKERS: &str = "`bootstrap.servers`";
 pub(crate) const LOCAL_HANDSHAKE_FAILURE: &str = "handshake failed: Local: ";
 pub(crate) const DISCONNECTED: &str = "Disconnected";
 pub(crate) const NO_TOKEN: &str = "Failed to acquire SASL OAUTHBEARER token";
+pub(crate) const NOT_VERIFIED: &str = "broker certificate could not be verified";
 
 // The varying parts of "[thrd:name]: failure (after 3ms in state CONNECT)".
 pub(crate) const THREAD_START: &str = "[thrd:";
@@ -88,10 +89,10 @@ mod tests {
             [SOURCE_FIELD, "\"%s\", ", STATE_FIELD],
             [STATE_FIELD, "\"%s\", ", STATE_AGE_FIELD],
         ];
-        formats.push(match cfg!(feature = "ssl") {
-            true => ["", NO_TOKEN, ": %s"],
-            false => ["", NO_OPENSSL, " at build time"],
-        });
+        match cfg!(feature = "ssl") {
+            true => formats.extend([["", NO_TOKEN, ": %s"], [": ", NOT_VERIFIED, ", verify that"]]),
+            false => formats.push(["", NO_OPENSSL, " at build time"]),
+        }
         let missing: Vec<_> =
             formats.iter().map(|parts| parts.concat()).filter(|it| !is_linked(it)).collect();
         assert!(missing.is_empty(), "librdkafka has reworded these: {missing:#?}");
