@@ -12,7 +12,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use procession::{Bare, Failure, FileLog, Runtime, Turn};
+use procession::backend::{Bare, Runtime};
+use procession::{Failure, FileLog, Turn};
 use support::metered::padded;
 use support::{Effects, fill};
 

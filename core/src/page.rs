@@ -50,12 +50,14 @@ enum Place {
 pub type Appended = Result<(), (Blame, Error)>;
 
 impl Outcome {
-    /// What [`Page::settle`] needs to know.
-    pub fn blame(self, was_sent_alone: bool) -> Appended {
-        match self {
-            Self::Stored(_) => Ok(()),
-            Self::Refused(_, error) => Err((error.blame(was_sent_alone), error)),
-            Self::Unknown(error) => Err((Blame::Other, error)),
+    crate::internal! {
+        /// What [`Page::settle`] needs to know.
+        pub fn blame(self, was_sent_alone: bool) -> Appended {
+            match self {
+                Self::Stored(_) => Ok(()),
+                Self::Refused(_, error) => Err((error.blame(was_sent_alone), error)),
+                Self::Unknown(error) => Err((Blame::Other, error)),
+            }
         }
     }
 }

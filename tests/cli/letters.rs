@@ -12,9 +12,10 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
+use procession::file::OpenOptions;
 use procession::{
-    AbsentKey, Batch, Class, Failure, FileLog, GroupKey, Headers, Log, OpenOptions, Partition,
-    Policy, Position, Record, Turn, Version,
+    AbsentKey, Batch, Class, Failure, FileLog, GroupKey, Headers, Log, Partition, Policy, Position,
+    Record, Turn, Version,
 };
 use serde_json::Value;
 use tempfile::TempDir;

@@ -75,7 +75,8 @@ fn a_topic_grows_only_when_the_groups_that_would_reorder_keys_are_drained() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn status_and_explain_show_a_growth_and_consume_keeps_the_order() {
-    use procession::{Murmur2, Router};
+    use procession::Router;
+    use procession::kafka::Murmur2;
 
     use crate::kafka::{topic, variable};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::executor::block_on;
-use procession::backend::Log;
+use procession::Log;
 use procession::{Failure, FileLog, Policy, Record, Turn};
 use serde_json::{Value, json};
 

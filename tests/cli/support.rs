@@ -9,7 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use procession::{AbsentKey, FileLog, OpenOptions, Producer, Record};
+use procession::file::OpenOptions;
+use procession::{AbsentKey, FileLog, Producer, Record};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -8,10 +8,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures::executor::block_on;
+use procession::consumer::Control;
+use procession::dead_letter::{Letter, LetterKind};
+use procession::file::OpenOptions;
 use procession::{
-    Batch, Budget, Class, ConsumerBuilder, Control, Epoch, Failure, FileLog, GroupKey, Key, Letter,
-    LetterKind, Letters, Log, Offset, OffsetStore, OpenOptions, Outcome, Partition, Policy,
-    Position, Record, Sequence, Stored, TenantLimits, Turn, Want,
+    Batch, Budget, Class, ConsumerBuilder, Epoch, Failure, FileLog, GroupKey, Key, Letters, Log,
+    Offset, OffsetStore, Outcome, Partition, Policy, Position, Record, Sequence, Stored,
+    TenantLimits, Turn, Want,
 };
 use tempfile::TempDir;
 

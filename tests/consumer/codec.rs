@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use procession::codec::{Codec, SCHEMA_HEADER, typed_batch, typed_blocking};
 use procession::{
-    BoxError, CircuitBreaker, Class, Codec, ConsumerBuilder, Epoch, Error, ErrorKind, Failure,
-    Headers, Key, Log, Offset, OffsetStore, Partition, Policy, Producer, Record, Retry,
-    SCHEMA_HEADER, Turn, typed, typed_batch, typed_blocking,
+    BoxError, CircuitBreaker, Class, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Headers,
+    Key, Log, Offset, OffsetStore, Partition, Policy, Producer, Record, Retry, Turn, typed,
 };
 use procession_core::Json;
 use procession_memory::{MemoryLog, MemoryStore};

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{join, join3};
 use futures::{FutureExt, StreamExt};
+use procession::consumer::Order;
+use procession::executor::GroupState;
 use procession::{
-    Budget, ConsumerBuilder, ErrorKind, Failure, GroupState, Handle, Letters, Order, PartitionId,
-    Policy, Retry, Turn,
+    Budget, ConsumerBuilder, ErrorKind, Failure, Handle, Letters, PartitionId, Policy, Retry, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

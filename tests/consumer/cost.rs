@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
-use procession::{Budget, Chains, ConsumerBuilder, Failure, Letters, Policy, Turn};
+use procession::executor::Chains;
+use procession::{Budget, ConsumerBuilder, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;
 

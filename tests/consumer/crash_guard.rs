@@ -18,9 +18,10 @@ use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::future::{Either, join_all, select};
 use futures::{FutureExt, StreamExt};
+use procession::membership::LocalMembership;
 use procession::{
-    ConsumerBuilder, Epoch, Error, ErrorKind, FileLog, Key, LocalMembership, Log, Offset,
-    OffsetStore, Partition, Progress, Retry, Stored, Summary, Turn,
+    ConsumerBuilder, Epoch, Error, ErrorKind, FileLog, Key, Log, Offset, OffsetStore, Partition,
+    Progress, Retry, Stored, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

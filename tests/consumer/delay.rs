@@ -8,9 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use procession::backend::{Runtime, Timer};
+use procession::executor::GroupState;
+use procession::status::HealthProblem;
 use procession::{
-    BoxFuture, Budget, ConsumerBuilder, Failure, GroupCondition, GroupState, Handle, HealthProblem,
-    Letters, Log, Offset, Partition, Policy, Runtime, SeekTo, Summary, Timer, Timestamp, Turn,
+    BoxFuture, Budget, ConsumerBuilder, Failure, GroupCondition, Handle, Letters, Log, Offset,
+    Partition, Policy, SeekTo, Summary, Timestamp, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

@@ -10,9 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use futures::executor::block_on;
+use procession::membership::LocalMembership;
 use procession::{
-    ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, LocalMembership, Log, OffsetStore,
-    Partition, Producer, Record, Retry, Summary, Turn,
+    ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, OffsetStore, Partition, Producer,
+    Record, Retry, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_tokio::Tokio;

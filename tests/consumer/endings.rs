@@ -9,9 +9,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use procession::{
-    ConsumerBuilder, Error, ErrorKind, Failure, GroupState, Log, Offset, Position, Turn,
-};
+use procession::executor::GroupState;
+use procession::{ConsumerBuilder, Error, ErrorKind, Failure, Log, Offset, Position, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of};
@@ -170,7 +169,7 @@ fn a_turn_blocked_inside_a_poll_is_counted_as_open() {
     futures::executor::block_on(async {
         fill(log.clone(), round_robin(1, 1)).await;
         let consumer = ConsumerBuilder::new("test", log.clone(), store.clone())
-            .runtime(procession::Bare)
+            .runtime(procession::backend::Bare)
             .workers(1)
             .drain_within(ms(1))
             .build()
@@ -202,11 +201,11 @@ fn a_turn_blocked_inside_a_poll_is_counted_as_open() {
 #[test]
 fn a_turn_that_outlives_a_dropped_run_keeps_the_next_member_out_until_it_ends() {
     let (log, store) = (MemoryLog::new(1), MemoryStore::new());
-    let membership = procession::LocalMembership::new();
+    let membership = procession::membership::LocalMembership::new();
     let make = || {
         ConsumerBuilder::new("test", log.clone(), store.clone())
             .membership(membership.clone())
-            .runtime(procession::Bare)
+            .runtime(procession::backend::Bare)
             .workers(2)
             .until_end()
             .build()

@@ -6,9 +6,11 @@ use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use procession::backend::{CleanupPolicy, Runtime};
+use procession::consumer::OutOfRange;
 use procession::{
-    Budget, CircuitBreaker, CleanupPolicy, ConsumerBuilder, Error, ErrorKind, Failure, Handle,
-    Letters, Log, Offset, OutOfRange, Partition, Policy, Retry, Runtime, Turn, Warning,
+    Budget, CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Letters, Log,
+    Offset, Partition, Policy, Retry, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;

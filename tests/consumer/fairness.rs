@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::executor::block_on;
+use procession::producer::router;
 use procession::*;
 use procession_memory::{MemoryLog, MemoryStore};
 

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::future::{join, join_all, try_join_all};
-use procession::backend::Log;
+use procession::Log;
+use procession::consumer::Start;
+use procession::file::OpenOptions;
 use procession::{
-    Budget, ConsumerBuilder, Failure, FileLog, Letters, OpenOptions, Policy, Record, SeekTo,
-    SipRouter, Start, Turn,
+    Budget, ConsumerBuilder, Failure, FileLog, Letters, Policy, Record, SeekTo, SipRouter, Turn,
 };
 use procession_testkit::{eventually, sleep};
 use tempfile::TempDir;

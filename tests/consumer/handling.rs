@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use procession::consumer::{Order, Start};
 use procession::{
-    AbsentKey, Budget, ConsumerBuilder, Error, ErrorKind, Failure, Log, Offset, Order, Policy,
-    Producer, Record, Retry, Start, Turn,
+    AbsentKey, Budget, ConsumerBuilder, Error, ErrorKind, Failure, Log, Offset, Policy, Producer,
+    Record, Retry, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

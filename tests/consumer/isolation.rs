@@ -6,10 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::executor::block_on;
+use procession::backend::CleanupPolicy;
+use procession::consumer::{Order, OutOfRange};
+use procession::executor::GroupState;
+use procession::status::Stall;
 use procession::{
-    Budget, CleanupPolicy, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, FileLog,
-    GroupState, Handle, Key, Letters, Log, LogId, Offset, OffsetStore, Order, OutOfRange,
-    Partition, PartitionId, Policy, Position, Retry, Stall, Summary, Turn, Warning,
+    Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, FileLog, Handle, Key,
+    Letters, Log, LogId, Offset, OffsetStore, Partition, PartitionId, Policy, Position, Retry,
+    Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;

@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use futures::future::join;
+use procession::membership::Event;
 use procession::{
-    AbsentKey, Budget, ErrorKind, Event, Failure, Headers, Log, Offset, Partition, Producer,
-    Record, Want,
+    AbsentKey, Budget, ErrorKind, Failure, Headers, Log, Offset, Partition, Producer, Record, Want,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;

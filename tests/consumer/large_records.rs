@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use procession::executor::{Chains, ChainsOptions};
 use procession::{
-    Batch, Budget, Chains, ChainsOptions, Claim, Epoch, Error, Failure, GroupExecutor, Log, LogId,
-    Offset, Partition, PartitionId, Policy, Progress, Record, Turn, Want,
+    Batch, Budget, Claim, Epoch, Error, Failure, GroupExecutor, Log, LogId, Offset, Partition,
+    PartitionId, Policy, Progress, Record, Turn, Want,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
+use procession::consumer::Order;
 use procession::{
-    ConsumerBuilder, ErrorKind, Failure, FileLog, Headers, Order, Producer, Record, Retry, Turn,
+    ConsumerBuilder, ErrorKind, Failure, FileLog, Headers, Producer, Record, Retry, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_ordercheck::{Checker, Event, Options, Recorder, Report, Sent, Verdict, parse};

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures::StreamExt;
+use procession::consumer::{Order, OutOfRange, UNKEYED_GROUP};
+use procession::dead_letter::LetterKind;
+use procession::executor::{GroupState, Hold};
 use procession::{
     AbsentKey, Budget, Class, ConsumerBuilder, Error, ErrorKind, Failure, FileLog, GroupKey,
-    GroupState, Handle, Hold, LetterKind, Letters, Log, Offset, Order, OutOfRange, Partition,
-    Policy, Producer, Record, Summary, Turn, UNKEYED_GROUP, Warning,
+    Handle, Letters, Log, Offset, Partition, Policy, Producer, Record, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
@@ -85,7 +87,7 @@ impl Fixture {
     /// Each group with dead letters, as "group count kind".
     fn waiting(&self) -> Vec<String> {
         let list = self.world.block_on(self.letters().list()).unwrap();
-        let line = |it: procession::GroupLetters| {
+        let line = |it: procession::dead_letter::GroupLetters| {
             format!("{} {} {}", it.group.unwrap(), it.letters, it.kind)
         };
         list.into_iter().map(line).collect()

@@ -6,10 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use futures::future::{join, join3, select};
+use procession::backend::CleanupPolicy;
+use procession::membership::LocalMembership;
+use procession::offsets::SubscriptionOffsets;
 use procession::{
-    Appending, Budget, CleanupPolicy, Commit, Committed, ConsumerBuilder, Error, ErrorKind,
-    Failure, Handle, Letters, LocalMembership, Log, Offset, OffsetStore, Partition, Policy,
-    Position, Retry, SeekTo, SubscriptionOffsets, Summary, Turn, Warning,
+    Appending, Budget, Commit, Committed, ConsumerBuilder, Error, ErrorKind, Failure, Handle,
+    Letters, Log, Offset, OffsetStore, Partition, Policy, Position, Retry, SeekTo, Summary, Turn,
+    Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;

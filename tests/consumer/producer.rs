@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use futures::executor::block_on;
-use procession::{
-    AbsentKey, Budget, ErrorKind, Log, Offset, Partition, Permit, Producer, Record, Sending, Want,
-};
+use procession::backend::Permit;
+use procession::producer::Sending;
+use procession::{AbsentKey, Budget, ErrorKind, Log, Offset, Partition, Producer, Record, Want};
 use procession_memory::MemoryLog;
 
 use crate::support::hooked::Hooked;

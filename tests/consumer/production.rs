@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use futures::executor::block_on;
+use procession::consumer::Order;
 use procession::{
     AbsentKey, AnyLog, ConsumerBuilder, Error, ErrorKind, Failure, FileLog, Headers, Letters, Log,
-    Order, Policy, Producer, Record, Summary, Turn,
+    Policy, Producer, Record, Summary, Turn,
 };
 use procession_memory::MemoryLog;
 

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use procession::consumer::Start;
 use procession::{
     Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Fence, Key, Offset, OffsetStore,
-    Progress, Start, Turn, Warning,
+    Progress, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -95,15 +96,15 @@ fn every_fence_is_raised_to_the_claimed_epoch_before_the_first_turn() {
 }
 
 /// A membership that takes its time.
-struct Slow(Virtual, procession::LocalMembership);
+struct Slow(Virtual, procession::membership::LocalMembership);
 
 #[async_trait::async_trait]
-impl procession::Membership for Slow {
+impl procession::membership::Membership for Slow {
     async fn join(
         &self,
-        subscription: &procession::Subscription,
-        inlet: Arc<dyn procession::Inlet>,
-    ) -> Result<Box<dyn procession::Seat>, Error> {
+        subscription: &procession::membership::Subscription,
+        inlet: Arc<dyn procession::membership::Inlet>,
+    ) -> Result<Box<dyn procession::membership::Seat>, Error> {
         self.0.sleep(Duration::from_secs(1)).await;
         self.1.join(subscription, inlet).await
     }
@@ -114,7 +115,7 @@ fn a_worker_that_starts_before_the_member_has_joined_is_woken() {
     let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
     world.block_on(async {
         fill(log.clone(), round_robin(3, 9)).await;
-        let membership = Slow(world.clone(), procession::LocalMembership::new());
+        let membership = Slow(world.clone(), procession::membership::LocalMembership::new());
         let consumer = builder(&world, &log, &store).membership(membership).workers(2);
         let summary =
             consumer.until_end().run(|_: Turn| async { Ok::<_, Error>(()) }).await.unwrap();

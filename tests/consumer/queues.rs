@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use procession::{
-    Chains, ChainsOptions, ConsumerBuilder, Error, ErrorKind, Order, Policy, Producer, Record, Turn,
-};
+use procession::consumer::Order;
+use procession::executor::{Chains, ChainsOptions};
+use procession::{ConsumerBuilder, Error, ErrorKind, Policy, Producer, Record, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::support::Virtual;

@@ -2,10 +2,10 @@
 
 use futures::StreamExt;
 use futures::executor::block_on;
-use procession::{
-    Budget, ConsumerBuilder, Error, ErrorKind, Failure, GroupState, Hold, Order, Policy, Runtime,
-    Start, Turn,
-};
+use procession::backend::Runtime;
+use procession::consumer::{Order, Start};
+use procession::executor::{GroupState, Hold};
+use procession::{Budget, ConsumerBuilder, Error, ErrorKind, Failure, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
@@ -315,7 +315,7 @@ fn a_new_store_is_refused_until_the_progress_is_copied_or_a_seek_starts_again() 
             });
         assert_eq!(world.block_on(refused).unwrap_err().kind(), ErrorKind::Mismatch);
     }
-    let offsets = procession::SubscriptionOffsets::new("test", log.clone(), wiped.clone());
+    let offsets = procession::offsets::SubscriptionOffsets::new("test", log.clone(), wiped.clone());
     world.block_on(offsets.seek(procession::SeekTo::Earliest).execute()).unwrap();
     assert_eq!(run(log.subscribe("test").store(wiped)).0, 404);
 }

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use procession::executor::GroupState;
 use procession::{
-    ConsumerBuilder, Epoch, Error, ErrorKind, Failure, GroupState, Key, Log, Offset, OffsetStore,
-    Partition, Policy, Progress, Summary, Turn, Warning,
+    ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, Offset, OffsetStore, Partition,
+    Policy, Progress, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

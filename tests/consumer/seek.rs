@@ -10,10 +10,11 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures::executor::block_on;
+use procession::offsets::SkippedRecord;
 use procession::{
     AbsentKey, Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Handle, Key,
     Letters, Log, Offset, OffsetStore, Partition, Policy, Producer, Progress, Record, SeekTo,
-    SkippedRecord, Timestamp, Turn,
+    Timestamp, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_testkit::CountAttempts;

@@ -3,10 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use procession::{
-    ConsumerBuilder, Error, ErrorKind, Failure, Inlet, Membership, Policy, Retry, Seat,
-    Subscription, TenantLimits,
-};
+use procession::membership::{Inlet, Membership, Seat, Subscription};
+use procession::{ConsumerBuilder, Error, ErrorKind, Failure, Policy, Retry, TenantLimits};
 use procession_core::ConsumerSettings;
 use procession_memory::MemoryLog;
 

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use procession::executor::{GroupState, Hold};
+use procession::status::{GroupStatus, HealthProblem};
 use procession::{
-    Budget, CircuitBreaker, Failure, GroupCondition, GroupState, GroupStatus, Handle,
-    HealthProblem, Hold, Letters, Log, Offset, Policy, Retry, Turn,
+    Budget, CircuitBreaker, Failure, GroupCondition, Handle, Letters, Log, Offset, Policy, Retry,
+    Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::future::{join, join_all};
+use procession::consumer::Control;
+use procession::status::HealthProblem;
 use procession::{
-    Batch, ConsumerBuilder, Control, ErrorKind, Failure, FileLog, GroupCondition, Handle,
-    HealthProblem, Log, Partition, Record, TenantLimits, Turn, Warning,
+    Batch, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupCondition, Handle, Log, Partition,
+    Record, TenantLimits, Turn, Warning,
 };
 use procession_memory::MemoryLog;
 

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use procession::consumer::{Order, OutOfRange};
 use procession::{
     Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, Offset,
-    OffsetStore, Order, OutOfRange, Partition, Position, Progress, Record, Retry, Turn, Warning,
+    OffsetStore, Partition, Position, Progress, Record, Retry, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;
@@ -269,11 +270,11 @@ fn of_two_orders_the_later_call_counts_and_another_executor_takes_none_of_them()
     let make = || ConsumerBuilder::new("test", log.clone(), store.clone());
     assert!(make().global_order().order(Order::PerGroup).build().is_ok());
     assert!(make().order(Order::PerGroup).global_order().build().is_err());
-    assert!(make().executor(procession::Chains::default()).build().is_ok());
+    assert!(make().executor(procession::executor::Chains::default()).build().is_ok());
     let shaped =
         [make().batch(2, ms(0)), make().order(Order::Unordered), make().group_interval(ms(1))];
     for builder in shaped {
-        let error = builder.executor(procession::Chains::default()).build().unwrap_err();
+        let error = builder.executor(procession::executor::Chains::default()).build().unwrap_err();
         assert!(error.to_string().contains("default executor"), "{error}");
     }
 }
@@ -403,7 +404,7 @@ fn a_plain_function_runs_on_its_threads_in_order_and_panics_and_failures_are_tri
 #[test]
 fn a_shutdown_of_blocking_threads_counts_what_still_runs_and_the_next_member_waits_for_it() {
     let (log, store) = (MemoryLog::new(1), MemoryStore::new());
-    let membership = procession::LocalMembership::new();
+    let membership = procession::membership::LocalMembership::new();
     let (release, blocked) = std::sync::mpsc::channel::<()>();
     let blocked = Mutex::new(blocked);
     let (entered, inside) = futures::channel::oneshot::channel::<()>();

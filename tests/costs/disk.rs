@@ -7,7 +7,7 @@ use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
 
-use procession::file_disk::{Disk, DiskFile, Kind, RealDisk};
+use procession_file::disk::{Disk, DiskFile, Kind, RealDisk};
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Calls {

@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use counts::Costs;
 use futures::StreamExt;
+use procession::executor::{Chains, ChainsOptions, Next, Verdict};
 use procession::{
-    Chains, ChainsOptions, Chunk, Claim, ConsumerBuilder, Epoch, Error, GroupExecutor, Next,
-    Offset, Partition, PartitionId, Producer, Progress, Record, RoutingEpoch, Stored, Timestamp,
-    Verdict,
+    Chunk, Claim, ConsumerBuilder, Epoch, Error, GroupExecutor, Offset, Partition, PartitionId,
+    Producer, Progress, Record, RoutingEpoch, Stored, Timestamp,
 };
 use rig::Rig;
 use support::counting::Counting;

@@ -6,9 +6,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession::file_disk::Clock;
 use procession::{FileLog, Timestamp};
 use procession_file::Steps;
+use procession_file::disk::Clock;
 use tempfile::TempDir;
 
 use crate::counts::Costs;

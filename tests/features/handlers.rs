@@ -6,9 +6,9 @@ use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
+use procession::backend::{Runtime, Timer};
 use procession::{
-    BoxError, BoxFuture, Class, ConsumerBuilder, Failure, Policy, Record, Retry, Runtime, Timer,
-    Turn, Warning,
+    BoxError, BoxFuture, Class, ConsumerBuilder, Failure, Policy, Record, Retry, Turn, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_testkit::CountAttempts;

@@ -8,9 +8,10 @@ use futures::StreamExt;
 use futures::future::{join, pending, select};
 use metrics::{set_default_local_recorder, with_local_recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use procession::backend::CleanupPolicy;
 use procession::{
-    Budget, CircuitBreaker, Class, CleanupPolicy, ConsumerBuilder, Failure, FileLog, Log, Output,
-    Policy, Record, Retry, Turn,
+    Budget, CircuitBreaker, Class, ConsumerBuilder, Failure, FileLog, Log, Output, Policy, Record,
+    Retry, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};

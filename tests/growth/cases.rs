@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 
-use procession::{Budget, ConsumerBuilder, Failure, Letters, Order, Policy, Start, Turn};
+use procession::consumer::{Order, Start};
+use procession::{Budget, ConsumerBuilder, Failure, Letters, Policy, Turn};
 use procession_memory::MemoryLog;
 
 use crate::site::{Partitioner, Setup, Site, is_growing, key, ms, secs};

@@ -1,9 +1,10 @@
 //! A growth through each interface and executor.
 
 use futures::StreamExt;
+use procession::consumer::Order;
 use procession::{
-    Batch, Budget, Bulk, ConsumerBuilder, ErrorKind, Failure, GroupKey, Log, Order, Partition,
-    Record, Timestamp, Turn,
+    Batch, Budget, Bulk, ConsumerBuilder, ErrorKind, Failure, GroupKey, Log, Partition, Record,
+    Timestamp, Turn,
 };
 use procession_slots::{Slots, SlotsOptions};
 

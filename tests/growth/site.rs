@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use procession::offsets::SubscriptionOffsets;
 use procession::{
-    Batch, ConsumerBuilder, Failure, Handle, Log, Partition, Record, Router, SipRouter,
-    SubscriptionOffsets, Timestamp, Turn, Warning,
+    Batch, ConsumerBuilder, Failure, Handle, Log, Partition, Record, Router, SipRouter, Timestamp,
+    Turn, Warning,
 };
 use procession_core::KnownHash;
 use procession_testkit::CountAttempts;

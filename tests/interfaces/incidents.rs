@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, join, select};
 use futures::{FutureExt, TryStreamExt};
+use procession::membership::Event;
 use procession::{
-    Bulk, CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Event, Failure, Handle, Letters,
-    Policy, Summary, Turn,
+    Bulk, CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Letters, Policy,
+    Summary, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use procession::{
-    ConsumerBuilder, Error, ErrorKind, FileLog, LocalMembership, Offset, OffsetStore, Turn,
-};
+use procession::membership::LocalMembership;
+use procession::{ConsumerBuilder, Error, ErrorKind, FileLog, Offset, OffsetStore, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 use procession_testkit::CountAttempts;

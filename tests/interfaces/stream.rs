@@ -12,9 +12,10 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::FusedStream;
 use futures::{StreamExt, TryStreamExt};
+use procession::backend::Runtime;
 use procession::{
     Class, ConsumerBuilder, Delivery, Epoch, Error, ErrorKind, Failure, Key, Log, Offset,
-    OffsetStore, Partition, Retry, Runtime,
+    OffsetStore, Partition, Retry,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;
@@ -450,7 +451,7 @@ fn a_stream_that_is_never_polled_joins_nothing_and_holds_nobody_up() {
     let world = Virtual::new();
     let (log, store) = filled(&world, 3, 30);
     let ledger = Ledger::default();
-    let membership = procession::LocalMembership::new();
+    let membership = procession::membership::LocalMembership::new();
     let counted = Arc::new(AtomicUsize::new(0));
     world.block_on(async {
         let make = || builder(&world, &log, &store).membership(membership.clone());
@@ -474,7 +475,7 @@ fn a_stream_that_is_dropped_leaves_no_member_and_no_task_behind() {
     for polls in [0, 1, 5] {
         let world = Virtual::new();
         let (log, store) = filled(&world, 3, 30);
-        let membership = procession::LocalMembership::new();
+        let membership = procession::membership::LocalMembership::new();
         world.block_on(async {
             let builder = builder(&world, &log, &store).membership(membership.clone());
             let mut deliveries = builder.stream().unwrap();

@@ -120,7 +120,7 @@ impl Storage {
 
     fn letters(&self) -> Vec<String> {
         let list = self.open(async |_, letters, _| Letters::new(letters).list().await.unwrap());
-        let line = |waits: &procession::GroupLetters| {
+        let line = |waits: &procession::dead_letter::GroupLetters| {
             let (group, error) =
                 (waits.group.as_ref().unwrap(), waits.head.error.as_ref().unwrap());
             format!("{} of {group}: {error}", waits.letters)

@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex};
 
 use futures::StreamExt;
 use futures::future::{Either, select};
+use procession::consumer::Order;
+use procession::executor::{Chains, ChainsOptions};
+use procession::membership::{Event, LocalMembership};
 use procession::{
-    Chains, ChainsOptions, Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Event, Failure,
-    Key, Letters, LocalMembership, Log, Offset, OffsetStore, Order, Partition, Policy, Position,
-    Turn,
+    Commit, Consumer, ConsumerBuilder, Epoch, ErrorKind, Failure, Key, Letters, Log, Offset,
+    OffsetStore, Partition, Policy, Position, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
+use procession::dead_letter::Letter;
 use procession::{
-    Budget, Failure, FileLog, Letter, Letters, Log, Offset, Partition, Policy, Position, Record,
-    Turn, Want,
+    Budget, Failure, FileLog, Letters, Log, Offset, Partition, Policy, Position, Record, Turn, Want,
 };
 use tempfile::TempDir;
 

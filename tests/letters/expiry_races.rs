@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
+use procession::backend::CleanupPolicy;
+use procession::dead_letter::Letter;
 use procession::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Error, ErrorKind, Letter, Letters, Log,
-    LogInfo, OffsetStore, Partition, Policy, Position, Version, Want, Warning,
+    Appending, Batch, Budget, Chunk, Error, ErrorKind, Letters, Log, LogInfo, OffsetStore,
+    Partition, Policy, Position, Version, Want, Warning,
 };
 use procession_memory::MemoryLog;
 

@@ -8,9 +8,10 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use futures::FutureExt;
+use procession::producer::Receipts;
 use procession::{
     Appending, Batch, Budget, Chunk, Error, ErrorKind, Log, LogInfo, Offset, OneOrMany, Outcome,
-    Partition, Position, Receipts, Record, Version, Want,
+    Partition, Position, Record, Version, Want,
 };
 use procession_memory::MemoryLog;
 

@@ -50,7 +50,7 @@ impl Site {
             // The reads of the listener, which have only control records, do not count.
             let mut records = chunks.iter().flat_map(|chunk| &chunk.records);
             reads.fetch_add(
-                records.any(|it| procession::Letter::read(it).is_some()).into(),
+                records.any(|it| procession::dead_letter::Letter::read(it).is_some()).into(),
                 Relaxed,
             );
             Ok(chunks)

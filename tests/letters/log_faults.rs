@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures::future::select;
+use procession::dead_letter::Letter;
 use procession::{
-    Budget, ErrorKind, Letter, Letters, Log, Offset, Partition, Policy, Position, Router, Want,
+    Budget, ErrorKind, Letters, Log, Offset, Partition, Policy, Position, Router, Want,
 };
 use procession_memory::MemoryLog;
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use procession::consumer::Order;
+use procession::dead_letter::LetterKind;
 use procession::{
-    Budget, Class, ConsumerBuilder, Error, ErrorKind, Failure, LetterKind, Letters, Log, Order,
-    Policy, Position, Retry, Turn, Warning,
+    Budget, Class, ConsumerBuilder, Error, ErrorKind, Failure, Letters, Log, Policy, Position,
+    Retry, Turn, Warning,
 };
 use procession_memory::MemoryLog;
 

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 
 use futures::FutureExt;
 use futures::future::{join, join_all, select};
+use procession::membership::Event;
 use procession::{
-    Consumer, Event, Failure, Handle, Letters, Log, LogId, Partition, PartitionId, Policy, Retry,
-    Turn,
+    Consumer, Failure, Handle, Letters, Log, LogId, Partition, PartitionId, Policy, Retry, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_testkit::ManualMembership;

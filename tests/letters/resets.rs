@@ -101,7 +101,7 @@ fn a_dead_letter_whose_source_record_is_gone_survives_a_reset() {
     shop.log.trim(Partition::new(0), Offset::new(2)).unwrap();
     reset(&shop, 0);
     let builder = shop.builder(Policy::park(log.clone()));
-    shop.run_with(builder.out_of_range(procession::OutOfRange::Earliest)).unwrap();
+    shop.run_with(builder.out_of_range(procession::consumer::OutOfRange::Earliest)).unwrap();
     assert_eq!(shop.letters(&log), ["3 parked"]);
     redrive(&shop, &log, "a");
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use procession::backend::{Barrier, Resize};
+use procession::producer::router;
 use procession::{
     Appending, Batch, Budget, Chunk, Class, ConsumerBuilder, Error, Failure, Letters, Log, LogInfo,
-    Offset, Partition, Policy, Position, SeekTo, Turn, Version, Want, Warning, router,
+    Offset, Partition, Policy, Position, SeekTo, Turn, Version, Want, Warning,
 };
 use procession_memory::MemoryLog;
 

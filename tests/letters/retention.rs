@@ -3,9 +3,8 @@
 use std::time::UNIX_EPOCH;
 
 use futures::executor::block_on;
-use procession::{
-    CleanupPolicy, ErrorKind, FileLog, Handle, Letters, Offset, Partition, Policy, Warning,
-};
+use procession::backend::CleanupPolicy;
+use procession::{ErrorKind, FileLog, Handle, Letters, Offset, Partition, Policy, Warning};
 use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, beside, ms};

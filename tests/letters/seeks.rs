@@ -6,9 +6,12 @@ use std::pin::pin;
 use futures::executor::block_on;
 use futures::future::select;
 use procession::backend::OneOrMany;
+use procession::consumer::OutOfRange;
+use procession::dead_letter::LETTER_HEADER;
+use procession::offsets::SubscriptionOffsets;
 use procession::{
-    Appending, Budget, Class, ConsumerBuilder, Error, ErrorKind, LETTER_HEADER, Letters, Log,
-    Offset, OutOfRange, Outcome, Partition, Policy, SeekTo, SubscriptionOffsets,
+    Appending, Budget, Class, ConsumerBuilder, Error, ErrorKind, Letters, Log, Offset, Outcome,
+    Partition, Policy, SeekTo,
 };
 use procession_memory::MemoryLog;
 

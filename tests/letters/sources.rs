@@ -2,7 +2,8 @@
 
 use std::cell::RefCell;
 
-use procession::{Budget, ConsumerBuilder, ErrorKind, Failure, Letter, Letters, Policy, Turn};
+use procession::dead_letter::Letter;
+use procession::{Budget, ConsumerBuilder, ErrorKind, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::shop::Shop;

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use procession::consumer::Control;
 use procession::{
-    Appending, Batch, Budget, Chunk, Control, Error, ErrorKind, Letters, Log, LogInfo, Offset,
-    Partition, Policy, Position, Record, SeekTo, Timestamp, Version, Want,
+    Appending, Batch, Budget, Chunk, Error, ErrorKind, Letters, Log, LogInfo, Offset, Partition,
+    Policy, Position, Record, SeekTo, Timestamp, Version, Want,
 };
 use procession_memory::MemoryLog;
 

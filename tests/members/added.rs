@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use procession::consumer::Start;
+use procession::membership::Event;
 use procession::{
-    Batch, ConsumerBuilder, Error, Event, Log, LogId, Partition, PartitionId, Record, Start,
-    Timestamp, Turn,
+    Batch, ConsumerBuilder, Error, Log, LogId, Partition, PartitionId, Record, Timestamp, Turn,
 };
 use procession_testkit::ManualMembership;
 

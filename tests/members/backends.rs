@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
+use procession::consumer::Control;
 use procession::{
-    AnyLog, ConsumerBuilder, Control, Failure, Handle, Letters, Policy, Retry, TenantLimits, Turn,
+    AnyLog, ConsumerBuilder, Failure, Handle, Letters, Policy, Retry, TenantLimits, Turn,
 };
 use procession_testkit::CountAttempts;
 use procession_testkit::eventually;

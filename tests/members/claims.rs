@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use procession::membership::{
+    Drain, Event, Inlet, LocalMembership, Membership, Seat, Subscription,
+};
 use procession::{
-    BoxFuture, Consumer, ConsumerBuilder, Deliveries, Drain, Error, Event, Inlet, LocalMembership,
-    LogId, Membership, OffsetStore, Partition, PartitionId, Seat, Subscription, Summary,
+    BoxFuture, Consumer, ConsumerBuilder, Deliveries, Error, LogId, OffsetStore, Partition,
+    PartitionId, Summary,
 };
 use procession_memory::MemoryStore;
 use procession_testkit::ManualMembership;

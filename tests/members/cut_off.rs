@@ -8,10 +8,9 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::executor::block_on;
 use futures::future::join;
-use procession::{
-    Bulk, ConsumerBuilder, Error, ErrorKind, Failure, Handle, HealthProblem, LeaseMembership, Turn,
-    Warning,
-};
+use procession::membership::LeaseMembership;
+use procession::status::HealthProblem;
+use procession::{Bulk, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Turn, Warning};
 use procession_core::{Coordinator, Leaseholder, LogUuid, Partition, Renewal};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};

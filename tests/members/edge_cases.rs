@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{Either, join, select};
+use procession::backend::Bare;
+use procession::membership::{Event, LocalMembership};
 use procession::{
-    Bare, Commit, Committed, ConsumerBuilder, Deliveries, Delivery, Epoch, Error, ErrorKind, Event,
-    Key, LocalMembership, Log, LogId, Offset, OffsetStore, Partition, PartitionId, Turn,
+    Commit, Committed, ConsumerBuilder, Deliveries, Delivery, Epoch, Error, ErrorKind, Key, Log,
+    LogId, Offset, OffsetStore, Partition, PartitionId, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;

@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
+use procession::membership::{Inlet, LocalMembership, Membership, Seat, Subscription};
 use procession::{
-    Batch, Budget, Claim, Error, Failure, Inlet, LocalMembership, Log, Membership, Offset,
-    Partition, PartitionId, Policy, Record, Seat, Subscription, Turn,
+    Batch, Budget, Claim, Error, Failure, Log, Offset, Partition, PartitionId, Policy, Record, Turn,
 };
 
 use crate::site::{Site, ms};

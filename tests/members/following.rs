@@ -4,9 +4,11 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use futures::StreamExt;
+use procession::consumer::Start;
+use procession::membership::{Event, Inlet};
 use procession::{
-    Budget, ConsumerBuilder, ErrorKind, Event, Failure, GroupCondition, Handle, Inlet, Log, LogId,
-    Offset, Partition, PartitionId, Policy, Start, Turn, Want, Warning,
+    Budget, ConsumerBuilder, ErrorKind, Failure, GroupCondition, Handle, Log, LogId, Offset,
+    Partition, PartitionId, Policy, Turn, Want, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::ManualMembership;

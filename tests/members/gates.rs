@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use procession::backend::Runtime;
 use procession::{
-    CircuitBreaker, Failure, Handle, Letters, LogId, Partition, PartitionId, Policy, Runtime, Turn,
+    CircuitBreaker, Failure, Handle, Letters, LogId, Partition, PartitionId, Policy, Turn,
 };
 use procession_memory::MemoryLog;
 

@@ -13,9 +13,11 @@ use futures::channel::oneshot;
 use futures::executor::block_on;
 use futures::future::{join, join3, select};
 use futures::{FutureExt, StreamExt};
+use procession::consumer::Order;
+use procession::offsets::NotMoved;
 use procession::{
-    Appending, Consumer, ConsumerBuilder, Failure, FileLog, GroupCondition, Handle, Log, NotMoved,
-    Offset, Order, Output, Partition, SeekTo, Turn, Warning,
+    Appending, Consumer, ConsumerBuilder, Failure, FileLog, GroupCondition, Handle, Log, Offset,
+    Output, Partition, SeekTo, Turn, Warning,
 };
 use procession_core::{OneOrMany, Outcome, Receipts, Runtime};
 use procession_memory::MemoryLog;

@@ -70,6 +70,7 @@ fn an_empty_or_long_name_is_refused_and_that_of_another_member_is_cut() {
         assert!(error.kind() == ErrorKind::Config && error.to_string().contains("member_name"));
     }
     assert!(build(&"x".repeat(128)).is_ok());
-    let other = procession::MemberStatus::new(0, Vec::new(), ms(0)).named(&"\u{202e}é".repeat(500));
+    let other =
+        procession::status::MemberStatus::new(0, Vec::new(), ms(0)).named(&"\u{202e}é".repeat(500));
     assert!(other.name.len() <= 128 && other.name.starts_with(r"\u{202e}é"), "{}", other.name);
 }

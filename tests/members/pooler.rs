@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::executor::block_on;
 use futures::future::join;
-use procession::{ConsumerBuilder, Error, Failure, Handle, LeaseMembership, Turn};
+use procession::membership::LeaseMembership;
+use procession::{ConsumerBuilder, Error, Failure, Handle, Turn};
 use procession_core::{Coordinator, Leaseholder, LogUuid, Partition, Renewal};
 use procession_memory::{MemoryLog, MemoryStore};
 

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
-use procession::{Bare, Error, FileLog, Record, Turn};
+use procession::backend::Bare;
+use procession::{Error, FileLog, Record, Turn};
 use procession_tokio::Tokio;
 
 use crate::support::{self, Ledger, scale};

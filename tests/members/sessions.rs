@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::future::{Either, join, select};
+use procession::membership::{Event, Inlet, Membership, Seat, Subscription};
 use procession::{
-    BoxFuture, Budget, Claim, ConsumerBuilder, Error, Event, Inlet, Membership, Offset, Seat,
-    Subscription, Summary, Turn, Warning,
+    BoxFuture, Budget, Claim, ConsumerBuilder, Error, Offset, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::InletSpy;

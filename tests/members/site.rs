@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use procession::{
-    Consumer, ConsumerBuilder, Deliveries, Error, Handle, LocalMembership, Summary, Turn,
-};
+use procession::membership::LocalMembership;
+use procession::{Consumer, ConsumerBuilder, Deliveries, Error, Handle, Summary, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_testkit::CountAttempts;
 

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use futures::{StreamExt, TryStreamExt};
+use procession::consumer::ClaimEnd;
+use procession::status::HealthProblem;
 use procession::{
-    BoxError, Claim, ClaimEnd, ConsumerBuilder, Error, ErrorKind, Failure, GroupCondition,
-    GroupKey, Handle, HealthProblem, Letters, Log, Output, Policy, Record, SeekTo, Turn, Warning,
+    BoxError, Claim, ConsumerBuilder, Error, ErrorKind, Failure, GroupCondition, GroupKey, Handle,
+    Letters, Log, Output, Policy, Record, SeekTo, Turn, Warning,
 };
 use procession_memory::MemoryLog;
 

@@ -4,9 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use procession::executor::GroupState;
 use procession::{
-    CircuitBreaker, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupState, Policy, Record,
-    Retry, Summary, Turn, Warning,
+    CircuitBreaker, ConsumerBuilder, ErrorKind, Failure, FileLog, Policy, Record, Retry, Summary,
+    Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 

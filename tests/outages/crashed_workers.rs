@@ -6,7 +6,8 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures::future::join;
-use procession::{Failure, GroupCondition, Handle, Runtime, Summary, Turn};
+use procession::backend::Runtime;
+use procession::{Failure, GroupCondition, Handle, Summary, Turn};
 use procession_memory::MemoryLog;
 
 use crate::common::{ms, run_during};

@@ -7,9 +7,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::{join, select};
-use procession::{
-    CircuitBreaker, Failure, GroupCondition, Handle, Policy, Retry, Runtime, Summary, Turn,
-};
+use procession::backend::Runtime;
+use procession::{CircuitBreaker, Failure, GroupCondition, Handle, Policy, Retry, Summary, Turn};
 use procession_memory::MemoryLog;
 use procession_testkit::CountAttempts;
 

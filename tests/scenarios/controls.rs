@@ -1,6 +1,7 @@
 //! Stores pauses and limits, and records from when each member must obey them.
 
-use procession::{Consumer, Control, Error, Handle, TenantLimits};
+use procession::consumer::Control;
+use procession::{Consumer, Error, Handle, TenantLimits};
 
 use crate::history::{Event, Member};
 use crate::logs::Logs;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{self, Either, RemoteHandle};
-use procession::{Error, Failure, HealthProblem, Log, Position, SeekTo};
+use procession::status::HealthProblem;
+use procession::{Error, Failure, Log, Position, SeekTo};
 use procession_sim::Machine;
 use procession_tokio::Tokio;
 

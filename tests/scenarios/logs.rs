@@ -3,9 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use procession::dead_letter::LETTER_HEADER;
+use procession::file::OpenOptions;
+use procession::offsets::SubscriptionOffsets;
 use procession::{
-    Budget, Commit, ConsumerBuilder, Epoch, Error, FileLog, Key, LETTER_HEADER, Log, Offset,
-    OffsetStore, OpenOptions, Partition, Producer, SubscriptionOffsets, Want,
+    Budget, Commit, ConsumerBuilder, Epoch, Error, FileLog, Key, Log, Offset, OffsetStore,
+    Partition, Producer, Want,
 };
 use procession_sim::Machine;
 

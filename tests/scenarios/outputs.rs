@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use procession::{Budget, EVENT_ID_HEADER, Log, Partition, Position, Record, Want};
+use procession::producer::EVENT_ID_HEADER;
+use procession::{Budget, Log, Partition, Position, Record, Want};
 
 use crate::history::{Event, Fault, Reply};
 use crate::scenario::{Feature, Id, Key};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::lock::Mutex;
+use procession::backend::{Emitted, TransactionalStore};
 use procession::{
-    Batch, Commit, Committed, ConsumerBuilder, Emitted, Epoch, Error, ErrorKind, Fence, FileLog,
-    Key, Log, OffsetStore, Outcome, TransactionalStore,
+    Batch, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Fence, FileLog, Key, Log,
+    OffsetStore, Outcome,
 };
 
 use crate::history::Event;

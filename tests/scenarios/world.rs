@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::AbortHandle;
-use procession::{Record, Runtime};
+use procession::Record;
+use procession::backend::Runtime;
 
 use crate::handovers::{Controls, Watch};
 use crate::history::{Event, Member, Reply, Version};

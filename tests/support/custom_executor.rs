@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use procession::{
-    Budget, Chains, Chunk, Claim, Completed, Explain, GroupExecutor, Hold, Load, Next, Offset,
-    Progress, Revoke, Scope, TurnId, Verdict,
-};
+use procession::executor::{Chains, Completed, Explain, Hold, Load, Next, Revoke, Scope, Verdict};
+use procession::{Budget, Chunk, Claim, GroupExecutor, Offset, Progress, TurnId};
 
 /// Counts the calls of `explain`.
 pub(crate) struct CountsLookups(pub(crate) Chains, pub(crate) Arc<AtomicUsize>);

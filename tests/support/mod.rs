@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
-use procession::{BoxFuture, Log, Record, Runtime, Timer};
+use procession::backend::{Runtime, Timer};
+use procession::{BoxFuture, Log, Record};
 #[allow(unused_imports, reason = "each test file uses its own part")]
 pub use procession_testkit::hooked;
 

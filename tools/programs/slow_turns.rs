@@ -19,9 +19,8 @@ mod unix {
 
     use clap::{Parser, ValueEnum};
     use futures::TryStreamExt;
-    use procession::{
-        AnyLog, BoxError, Bulk, Consumer, Delivery, KafkaOptions, Output, Protocol, Tokio, Turn,
-    };
+    use procession::kafka::{KafkaOptions, Protocol};
+    use procession::{AnyLog, BoxError, Bulk, Consumer, Delivery, Output, Tokio, Turn};
     use procession_ordercheck::Recorder;
     use rustix::time::{ClockId, clock_gettime};
     use serde_json::Value;

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use futures::executor::block_on;
+use procession::executor::{Chains, ChainsOptions, Next, Verdict};
 use procession::{
-    Budget, Chains, ChainsOptions, Chunk, Claim, Epoch, FileLog, GroupExecutor, Log, LogId, Next,
-    Offset, Partition, PartitionId, Position, Progress, Verdict, Want,
+    Budget, Chunk, Claim, Epoch, FileLog, GroupExecutor, Log, LogId, Offset, Partition,
+    PartitionId, Position, Progress, Want,
 };
 
 use super::{Stage, Tally};

@@ -6,8 +6,9 @@ use std::time::Instant;
 use anyhow::Result;
 use futures::TryFutureExt;
 use futures::future::try_join;
+use procession::Record;
+use procession::producer::Sending;
 use procession::spool::Spool;
-use procession::{Record, Sending};
 
 use crate::bare::Writer;
 use crate::input::Item;

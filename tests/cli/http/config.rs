@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::future::try_join;
-use procession::{Control, Record};
+use procession::Record;
+use procession::consumer::Control;
 
 use super::server::{Server, status};
 use super::{Sidecar, consume, parked_keys, to_end};

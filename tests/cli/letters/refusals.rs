@@ -78,7 +78,7 @@ fn the_progress_that_a_subscription_has_left_for_another_store_refuses_nothing()
     assert_eq!(consume(&folder, ""), ["first"]);
     let (log, parked) = (folder.open("orders"), folder.open("parked"));
     let store = MemoryLog::new(1).store();
-    let offsets = procession::SubscriptionOffsets::new("s", log.clone(), store.clone());
+    let offsets = procession::offsets::SubscriptionOffsets::new("s", log.clone(), store.clone());
     block_on(offsets.seek(procession::SeekTo::Earliest).execute()).unwrap();
     let builder = log.subscribe("s").store(store).until_end();
     let builder = builder.on_exhausted(Policy::park(parked.clone()));

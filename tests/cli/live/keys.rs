@@ -1,6 +1,7 @@
 //! Keys in several logs, ordering keys, and the order of a partition.
 
-use procession::{Order, Policy};
+use procession::Policy;
+use procession::consumer::Order;
 
 use super::{Replica, paste, with_records};
 use crate::keys::debezium;

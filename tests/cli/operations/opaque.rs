@@ -1,6 +1,6 @@
 //! Progress with isolated tenants or in an overflow log, which the CLI can read only in part.
 
-use procession::IsolatedProgress;
+use procession::backend::IsolatedProgress;
 
 use super::*;
 

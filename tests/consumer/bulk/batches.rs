@@ -4,7 +4,8 @@ use std::future::ready;
 
 use futures::future::try_join_all;
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
-use procession::{Order, Stored};
+use procession::Stored;
+use procession::consumer::Order;
 
 use super::*;
 

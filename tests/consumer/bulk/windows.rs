@@ -305,7 +305,7 @@ fn a_window_is_refused_beside_other_settings_that_choose_the_records_of_a_turn()
     for (builder, hint) in [
         (site.builder().batch(10, CALL), "remove `batch`"),
         (site.builder().keep_newest(), "remove `keep_newest`"),
-        (site.builder().executor(procession::Chains::default()), "the default executor"),
+        (site.builder().executor(procession::executor::Chains::default()), "the default executor"),
     ] {
         let run = site.start(Bulk::window(10, HOUR), builder, |_| Ok(CALL)).1;
         let error = site.world.block_on(run).unwrap_err();

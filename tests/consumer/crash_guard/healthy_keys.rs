@@ -10,9 +10,9 @@ use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::future::select;
 use futures::{FutureExt, StreamExt};
-use procession::{
-    ConsumerBuilder, Failure, GroupState, Handle, HealthProblem, Letters, Policy, Retry, Turn,
-};
+use procession::executor::GroupState;
+use procession::status::HealthProblem;
+use procession::{ConsumerBuilder, Failure, Handle, Letters, Policy, Retry, Turn};
 use procession_memory::MemoryLog;
 use procession_testkit::CountAttempts;
 

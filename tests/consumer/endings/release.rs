@@ -7,7 +7,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::executor::block_on;
 use futures::future::join;
-use procession::{Bare, ConsumerBuilder, ErrorKind, Failure, FileLog, Policy, Turn};
+use procession::backend::Bare;
+use procession::{ConsumerBuilder, ErrorKind, Failure, FileLog, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_tokio::Tokio;
 

@@ -8,10 +8,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures::executor::block_on;
 use futures::future::join;
-use procession::{
-    CleanupPolicy, Commit, Committed, Emitted, OffsetStore, Output, Position, Progress, Retry,
-    TransactionalStore, Want,
-};
+use procession::backend::{CleanupPolicy, Emitted, TransactionalStore};
+use procession::{Commit, Committed, OffsetStore, Output, Position, Progress, Retry, Want};
 use procession_testkit::CountAttempts;
 use procession_testkit::sleep;
 

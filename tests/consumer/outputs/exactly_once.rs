@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join;
+use procession::backend::{Emitted, TransactionalStore};
 use procession::{
-    Batch, Budget, Commit, Committed, ConsumerBuilder, Emitted, Epoch, Error, ErrorKind, Failure,
-    Handle, Letters, Log, Offset, OffsetStore, Policy, Record, TransactionalStore, Turn, Warning,
+    Batch, Budget, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Handle,
+    Letters, Log, Offset, OffsetStore, Policy, Record, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
@@ -259,7 +260,7 @@ fn a_revocation_does_not_wait_for_a_transaction_and_gets_no_progress_to_commit()
         assert!(handle.status().await.exactly_once);
         assert_eq!(site.inlet().revoking(&[PARTITION], ms(9000)).await[0].progress, None);
         assert_eq!(site.inlet().finished(PARTITION), None);
-        site.inlet().event(procession::Event::Lost(vec![PARTITION]));
+        site.inlet().event(procession::membership::Event::Lost(vec![PARTITION]));
         assert_eq!((site.world.elapsed(), handle.status().await.usage.records), (ms(500), 0));
     };
     let first = site.world.block_on(futures::future::select(Box::pin(run), Box::pin(revoke)));

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use procession::producer::EVENT_ID_HEADER;
 use procession::{
-    ConsumerBuilder, EVENT_ID_HEADER, Headers, Log, LogInfo, LogUuid, Output, Position, Record,
-    SeekTo, Turn,
+    ConsumerBuilder, Headers, Log, LogInfo, LogUuid, Output, Position, Record, SeekTo, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 

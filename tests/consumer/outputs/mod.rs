@@ -8,9 +8,11 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use procession::executor::GroupState;
+use procession::status::HealthProblem;
 use procession::{
-    Budget, ErrorKind, Failure, GroupCondition, GroupState, Handle, HealthProblem, Letters, Offset,
-    Output, Policy, Record, Turn, Warning,
+    Budget, ErrorKind, Failure, GroupCondition, Handle, Letters, Offset, Output, Policy, Record,
+    Turn, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};

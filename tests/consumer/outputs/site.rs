@@ -4,10 +4,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
+use procession::membership::Inlet;
+use procession::producer::EVENT_ID_HEADER;
 use procession::{
-    Appending, Batch, Budget, ConsumerBuilder, EVENT_ID_HEADER, Error, ErrorKind, Failure, Inlet,
-    Key, Log, LogId, Offset, OffsetStore, OneOrMany, Outcome, Output, Partition, PartitionId,
-    Progress, Record, Stored, Summary, Turn, Want, Warning,
+    Appending, Batch, Budget, ConsumerBuilder, Error, ErrorKind, Failure, Key, Log, LogId, Offset,
+    OffsetStore, OneOrMany, Outcome, Output, Partition, PartitionId, Progress, Record, Stored,
+    Summary, Turn, Want, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_testkit::CountAttempts;

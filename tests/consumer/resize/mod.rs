@@ -17,11 +17,13 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use procession::backend::Barrier;
+use procession::consumer::{Order, OutOfRange, Start};
+use procession::executor::GroupState;
+use procession::producer::router;
 use procession::{
     AbsentKey, Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, Failure,
-    GroupCondition, GroupState, Letters, Log, LogInfo, Offset, Order, OutOfRange, Partition,
-    Policy, Position, Producer, Record, Retry, SeekTo, Start, Summary, Turn, Version, Want,
-    Warning, router,
+    GroupCondition, Letters, Log, LogInfo, Offset, Partition, Policy, Position, Producer, Record,
+    Retry, SeekTo, Summary, Turn, Version, Want, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};

@@ -5,8 +5,8 @@ use std::path::Path;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::join;
-use procession::offsets::NotMoved;
-use procession::{FileLog, SubscriptionOffsets};
+use procession::FileLog;
+use procession::offsets::{NotMoved, SubscriptionOffsets};
 use procession_memory::MemoryStore;
 
 use super::live::outcomes;

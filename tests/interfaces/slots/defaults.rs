@@ -2,9 +2,10 @@
 
 use std::future::pending;
 
+use procession::status::HealthProblem;
 use procession::{
-    AbsentKey, Budget, CircuitBreaker, ConsumerBuilder, Failure, GroupCondition, Handle,
-    HealthProblem, Policy, Turn,
+    AbsentKey, Budget, CircuitBreaker, ConsumerBuilder, Failure, GroupCondition, Handle, Policy,
+    Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};

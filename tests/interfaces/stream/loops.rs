@@ -6,9 +6,9 @@ use std::pin::pin;
 
 use futures::future::{join, select};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use procession::{
-    ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Event, HealthProblem, Policy, Turn,
-};
+use procession::membership::Event;
+use procession::status::HealthProblem;
+use procession::{ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Policy, Turn};
 use procession_memory::MemoryLog;
 use procession_testkit::InletSpy;
 

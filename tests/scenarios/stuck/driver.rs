@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{self, Either};
-use procession::{
-    Error, ErrorKind, Failure, GroupCondition, Letters, Offset, Producer, Runtime, SeekTo,
-};
+use procession::backend::Runtime;
+use procession::{Error, ErrorKind, Failure, GroupCondition, Letters, Offset, Producer, SeekTo};
 use procession_sim::Machine;
 
 use super::capacity::Backlog;

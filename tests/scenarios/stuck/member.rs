@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::RemoteHandle;
+use procession::backend::Runtime;
+use procession::offsets::SubscriptionOffsets;
 use procession::{
-    Budget, CircuitBreaker, ConsumerBuilder, Error, FileLog, Handle, Log, Policy, Retry, Runtime,
-    SubscriptionOffsets, Summary, TenantLimits, Warning,
+    Budget, CircuitBreaker, ConsumerBuilder, Error, FileLog, Handle, Log, Policy, Retry, Summary,
+    TenantLimits, Warning,
 };
 use procession_memory::MemoryLog;
 use procession_sim::Machine;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
-use procession::{Failure, Record, Runtime, Turn};
+use procession::backend::Runtime;
+use procession::{Failure, Record, Turn};
 
 use super::case::{Case, Condition, Key, TENANT_WAIT};
 use super::ledger::Ledger;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use procession::{Bare, Runtime};
+use procession::backend::{Bare, Runtime};
 use procession_smol::Smol;
 use procession_tokio::Tokio;
 use tempfile::TempDir;

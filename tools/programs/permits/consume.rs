@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use indicatif::ProgressBar;
+use procession::backend::Runtime;
 use procession::{
-    CircuitBreaker, Consumer, ConsumerBuilder, Failure, FileLog, Handle, Runtime, Stored, Turn,
-    Warning,
+    CircuitBreaker, Consumer, ConsumerBuilder, Failure, FileLog, Handle, Stored, Turn, Warning,
 };
 
 use crate::BoxError;

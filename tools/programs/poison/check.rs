@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use procession::Placed;
+use procession::dead_letter::Placed;
 
 use crate::append::row_of;
 use crate::args::PolicyName;

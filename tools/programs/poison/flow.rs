@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use procession::{Bare, ConsumerBuilder, Failure, Runtime, Summary, Turn};
+use procession::backend::{Bare, Runtime};
+use procession::{ConsumerBuilder, Failure, Summary, Turn};
 
 use crate::BoxError;
 use crate::append::{progress_bar, row_of};

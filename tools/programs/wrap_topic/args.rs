@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use procession::{
-    AbsentKey, ConsumerBuilder, KafkaLog, KafkaOptions, Protocol, Slots, SlotsOptions,
-};
+use procession::executor::SlotsOptions;
+use procession::kafka::{KafkaOptions, Protocol};
+use procession::{AbsentKey, ConsumerBuilder, KafkaLog, Slots};
 
 /// Consume a Kafka topic in order per key and concurrently across keys, writing one line per record
 ///

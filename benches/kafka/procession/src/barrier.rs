@@ -9,9 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use pcbench::Args;
+use procession::executor::{
+    Completed, Explain, Hold, Load, Next, Revoke, Scope, SlotsOptions, Verdict,
+};
 use procession::{
-    Budget, Chunk, Claim, Completed, Explain, GroupExecutor, Hold, Load, Next, Offset, PartitionId,
-    Progress, Revoke, Scope, Slots, SlotsOptions, Turn, TurnId, Verdict,
+    Budget, Chunk, Claim, GroupExecutor, Offset, PartitionId, Progress, Slots, Turn, TurnId,
 };
 use siphasher::sip::SipHasher13;
 

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use procession::{Bare, Runtime};
+use procession::backend::{Bare, Runtime};
 
 /// Waits without using CPU. tokio's timer would add about 1 ms.
 pub(crate) async fn work(time: Duration) {

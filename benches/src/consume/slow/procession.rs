@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures::executor::block_on;
 use futures::future::join_all;
-use procession::{Bare, ConsumerBuilder, FileLog, Record, Runtime, Tokio, Turn};
+use procession::backend::{Bare, Runtime};
+use procession::{ConsumerBuilder, FileLog, Record, Tokio, Turn};
 
 use super::{Load, Turns};
 use crate::filled;

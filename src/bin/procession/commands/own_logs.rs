@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use procession::{Control, GroupLetters, Letters, Log, Progress};
+use procession::consumer::Control;
+use procession::dead_letter::GroupLetters;
+use procession::{Letters, Log, Progress};
 #[cfg(feature = "kafka")]
 use procession_core::production::controls_in_log;
 use procession_core::production::{Role, is_overflowed, read_overflowed};

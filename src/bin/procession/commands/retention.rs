@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use procession::{CleanupPolicy, FileReader};
+use procession::backend::CleanupPolicy;
+use procession::file::FileReader;
 use procession_core::production::parse_duration;
 use serde::Serialize;
 

@@ -1,7 +1,8 @@
 //! `procession seek`: moves a subscription to another position.
 
 use procession::admin::messages::SeekCounts;
-use procession::{Offset, Partition, PartitionSeek, SeekTo, SubscriptionOffsets};
+use procession::offsets::{PartitionSeek, SubscriptionOffsets};
+use procession::{Offset, Partition, SeekTo};
 use serde::Serialize;
 
 use super::subscriptions::{Subscriptions, change};

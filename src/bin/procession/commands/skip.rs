@@ -1,6 +1,7 @@
 //! `procession skip`: marks one record as finished.
 
-use procession::{Offset, Partition, SkippedRecord};
+use procession::offsets::SkippedRecord;
+use procession::{Offset, Partition};
 use serde::Serialize;
 
 use super::subscriptions::{Subscriptions, change};

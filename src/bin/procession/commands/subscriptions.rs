@@ -5,7 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use procession::{Error, Log, OffsetStore, SubscriptionOffsets};
+use procession::offsets::SubscriptionOffsets;
+use procession::{Error, Log, OffsetStore};
 use serde::Serialize;
 
 use super::holds::Holds;
@@ -140,7 +141,7 @@ impl Subscriptions {
             Readable::File(_) => Ok(Vec::new()),
             #[cfg(feature = "kafka")]
             Readable::Kafka(log) => {
-                let describe = |it: procession::MemberStatus| Member {
+                let describe = |it: procession::status::MemberStatus| Member {
                     name: it.name,
                     process: None,
                     partitions: it.owned.iter().map(|(_, partition)| partition.get()).collect(),
@@ -151,7 +152,7 @@ impl Subscriptions {
             }
             #[cfg(feature = "postgres")]
             Readable::Postgres(log) => {
-                let describe = |it: procession::MemberStatus| Member {
+                let describe = |it: procession::status::MemberStatus| Member {
                     name: it.name,
                     process: Some(it.process),
                     partitions: it.owned.iter().map(|(_, partition)| partition.get()).collect(),

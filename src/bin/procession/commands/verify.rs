@@ -1,7 +1,8 @@
 //! `procession verify`: checks every file of a file log.
 
 use indicatif::ProgressBar;
-use procession::{Damage, FileLog, VerifyReport};
+use procession::FileLog;
+use procession::file::{Damage, VerifyReport};
 use serde::Serialize;
 
 use crate::error::CliError;

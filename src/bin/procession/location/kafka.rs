@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use procession::{ConsistentCrc32, ErrorKind, Fnv1a, KafkaLog, KafkaOptions, Protocol};
+use procession::kafka::{Fnv1a, KafkaOptions, Protocol};
+use procession::{ConsistentCrc32, ErrorKind, KafkaLog};
 
 use super::java::{self, Converted};
 use super::properties::ClientArgs;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use procession::{BoxError, OAuthToken};
+use procession::BoxError;
+use procession::kafka::OAuthToken;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use procession::KafkaLog;
 #[cfg(feature = "postgres")]
 use procession::PostgresLog;
-use procession::{AnyLog, Error, ErrorKind, FileLog, FileReader, Log, OpenLog, OpenOptions};
+use procession::file::{FileReader, OpenOptions};
+use procession::{AnyLog, Error, ErrorKind, FileLog, Log, OpenLog};
 
 use super::Location;
 #[cfg(feature = "kafka")]

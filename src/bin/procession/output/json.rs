@@ -1,6 +1,7 @@
 //! JSON output: one object per line. Field names are stable.
 
-use procession::{GroupLetters, Letter, Offset, Partition};
+use procession::dead_letter::{GroupLetters, Letter};
+use procession::{Offset, Partition};
 use serde::Serialize;
 
 use super::names::{json_exact_key, json_key, text};

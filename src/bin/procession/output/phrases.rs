@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use procession::{GroupLetters, Letter};
+use procession::dead_letter::{GroupLetters, Letter};
 
 use super::names;
 

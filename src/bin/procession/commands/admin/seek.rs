@@ -1,7 +1,8 @@
 //! `procession admin seek` and `skip`: move a subscription while it runs.
 
+use procession::SeekTo;
 use procession::admin::messages::{PartitionMove, SeekReport};
-use procession::{NotMoved, SeekTo};
+use procession::offsets::NotMoved;
 
 use super::answer::{Answer, print_notes, require_complete, text};
 use super::server::{Query, Server};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use procession::admin::messages::{
     self, Backlog, GroupCounts, ReplicaState, ReplicaStatus, Tenant, View,
 };
-use procession::{HealthProblem, TenantState};
+use procession::status::{HealthProblem, TenantState};
 use procession_core::without_ids;
 
 use super::answer::{Answer, age, join, text, total};

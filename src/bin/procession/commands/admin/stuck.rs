@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use procession::GroupCondition;
 use procession::admin::messages::{DeadLetters, GroupStatus, TenantLetters, View};
-use procession::{GroupCondition, TenantState};
+use procession::status::TenantState;
 
 use super::answer::{join, logs, text, total};
 use super::keys::{remedies, state};

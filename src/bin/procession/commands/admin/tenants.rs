@@ -1,7 +1,8 @@
 //! `procession admin tenant` and `limit`, and how a tenant is described.
 
+use procession::GroupKey;
 use procession::admin::messages::{Limits, Outcome, TenantLetters, TenantStatus, TenantView};
-use procession::{GroupKey, TenantState};
+use procession::status::TenantState;
 
 use super::answer::{Answer, report_action, require_complete};
 use super::server::{Query, Server};

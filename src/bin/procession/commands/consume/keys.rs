@@ -3,7 +3,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use procession::{ConsumerBuilder, Control, Error, GroupKey, Handle, Order};
+use procession::consumer::{Control, Order};
+use procession::{ConsumerBuilder, Error, GroupKey, Handle};
 
 use super::config::{Config, OrderName, tenant_of};
 use crate::key_format::KeyFormat;

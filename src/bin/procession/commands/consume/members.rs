@@ -1,6 +1,7 @@
 //! Asks the log for the members of the subscription. A sidecar that has left it cannot ask its membership.
 
-use procession::{AnyLog, Error, MemberStatus};
+use procession::status::MemberStatus;
+use procession::{AnyLog, Error};
 
 /// `None` if the log does not answer.
 pub(super) async fn list(log: AnyLog, subscription: String) -> Option<Vec<MemberStatus>> {

@@ -61,7 +61,8 @@ fn no_match(pattern: &str) -> String {
 
 #[cfg(feature = "kafka")]
 mod pattern {
-    use procession::{ErrorKind, KafkaLog, KafkaOptions, Log};
+    use procession::kafka::KafkaOptions;
+    use procession::{ErrorKind, KafkaLog, Log};
 
     use super::{Args, CliError, ConsumerBuilder, Location};
 

@@ -7,11 +7,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use procession::backend::{Growth, RoutingEpoch};
-use procession::{
-    Control, ErrorKind, GroupCursor, GroupKey, LetterKind, Log, Offset, Partition, Position,
-    Progress, SubscriptionOffsets, Timestamp, Unfinished,
-};
+use procession::backend::{GroupCursor, Growth, RoutingEpoch};
+use procession::consumer::Control;
+use procession::dead_letter::LetterKind;
+use procession::offsets::SubscriptionOffsets;
+use procession::status::Unfinished;
+use procession::{ErrorKind, GroupKey, Log, Offset, Partition, Position, Progress, Timestamp};
 use serde::Serialize;
 
 use self::search::search;

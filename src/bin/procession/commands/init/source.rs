@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use procession::{CleanupPolicy, Error, ErrorKind, FileLog};
+use procession::backend::CleanupPolicy;
+use procession::{Error, ErrorKind, FileLog};
 use procession_core::production::{Role, Setup};
 
 use super::Args;

@@ -1,7 +1,8 @@
 //! The arguments and help of `parked` and `dead`.
 
 use clap::{Args, Subcommand};
-use procession::{GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition};
+use procession::dead_letter::{GroupLetters, LetterKind};
+use procession::{GroupKey, Letters, Log, Offset, Partition};
 
 use super::new_content::NewContent;
 use crate::location::{ClientArgs, Location, Readable, location_parser};

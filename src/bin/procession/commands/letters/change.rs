@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
-use procession::{AnyLog, Error, ErrorKind, GroupLetters, Letter, Letters, Offset, Partition};
+use procession::dead_letter::{GroupLetters, Letter};
+use procession::{AnyLog, Error, ErrorKind, Letters, Offset, Partition};
 use serde::Serialize;
 
 use super::args::{Kind, LetterLog, Selection};

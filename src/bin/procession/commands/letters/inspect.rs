@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
-use procession::{GroupLetters, Letter, Record, Timestamp};
+use procession::dead_letter::{GroupLetters, Letter};
+use procession::{Record, Timestamp};
 
 use super::args::{Keys, Kind, LetterLog, Selection};
 use super::open;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use procession::{AnyLog, ErrorKind, GroupKey, GroupLetters, Letters, Log, Position};
+use procession::dead_letter::GroupLetters;
+use procession::{AnyLog, ErrorKind, GroupKey, Letters, Log, Position};
 use procession_core::production::{Role, holds_letters};
 
 use super::args::{Keys, Kind, LetterLog, Selection};

@@ -3,7 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use procession::{ErrorKind, GroupLetters, Letters, SeekTo};
+use procession::dead_letter::GroupLetters;
+use procession::{ErrorKind, Letters, SeekTo};
 
 use super::args::LetterLog;
 use crate::commands::subscriptions::Subscriptions;

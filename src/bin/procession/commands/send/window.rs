@@ -8,7 +8,8 @@ use std::thread;
 use futures::channel::{mpsc, oneshot};
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt, StreamExt, stream};
-use procession::{Budget, Error, Producer, Receipt, Record, SendError, Sending};
+use procession::producer::{SendError, Sending};
+use procession::{Budget, Error, Producer, Receipt, Record};
 
 use super::rows::Records;
 use crate::error::CliError;

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use procession::admin::messages::ErrorTotals;
 use procession::admin::newest_errors;
-use procession::{
-    Budget, Control, Error, GroupCursor, GroupLetters, Log, Offset, Partition, Progress, Want,
-};
+use procession::backend::GroupCursor;
+use procession::consumer::Control;
+use procession::dead_letter::GroupLetters;
+use procession::{Budget, Error, Log, Offset, Partition, Progress, Want};
 use serde::Serialize;
 
 use self::rate::Rate;

@@ -1,7 +1,8 @@
 //! The text that `status` prints for one subscription.
 
 use procession::admin::newest_errors;
-use procession::{Control, GroupLetters};
+use procession::consumer::Control;
+use procession::dead_letter::GroupLetters;
 
 use super::{Isolated, Row};
 use crate::commands::admin::failed;
