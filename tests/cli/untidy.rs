@@ -63,8 +63,14 @@ fn the_key_can_be_a_nested_field() {
 
 #[test]
 fn binary_formats_are_refused() {
-    assert_refused(b"BZh91AY&SY\xc1\xc0\x80\xe2", &["compressed"]);
-    assert_refused(b"PAR1\x15\x04\x15\xa0\xff", &["binary data"]);
+    for input in [&b"BZh91AY&SY\xc1\xc0\x80\xe2"[..], b"PAR1\x15\x04\x15\xa0\xff"] {
+        // They cannot be told from text in another encoding, so the error names both causes.
+        let (ended, keys) = send(input, "--key id");
+        ended.fails(&["compressed", "--encoding", "Sent 0"]);
+        assert!(keys.is_empty(), "{keys:?}");
+        let (ended, keys) = send(input, "--key id --encoding windows-1252");
+        assert!(ended.code == Some(1) && keys.is_empty(), "{keys:?}: {ended:?}");
+    }
 }
 
 #[test]
