@@ -156,7 +156,8 @@ fn groups_follow_the_extracted_key_with_any_executor_and_batch_size() {
 #[test]
 fn a_stream_yields_one_delivery_per_extracted_key_and_none_without_a_key() {
     let it = Fixture::new("a:1 a:2 none b:1");
-    let mut stream = it.builder().on_exhausted(Policy::Skip).until_end().stream().unwrap();
+    let builder = it.builder().absent_key(AbsentKey::Fail).on_exhausted(Policy::Skip);
+    let mut stream = builder.until_end().stream().unwrap();
     it.world.block_on(async {
         let mut next = async || stream.next().await.map(Result::unwrap);
         let first = [next().await.unwrap(), next().await.unwrap()];

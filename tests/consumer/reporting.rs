@@ -112,7 +112,6 @@ fn a_group_that_fills_its_partition_is_parked_during_its_back_off() {
 fn slots_parks_a_group_during_its_back_off() {
     let world = Virtual::new();
     let builder = filled(&world, 1, 200)
-        .budget(Budget::new(100, 1 << 20))
         .executor(Slots::new(SlotsOptions::new().batch(100, 100)))
         .park_when_full(MemoryLog::new(1));
     let handler = async |_| Err(long_back_off());

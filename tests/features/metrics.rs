@@ -208,10 +208,12 @@ fn only_the_partition_of_a_hung_key_stalls() {
     for case in ["chains", "isolated", "stalled slots"] {
         let (world, recorder) = (Virtual::new(), recorder());
         let log = log_of(&world, 4, &vec!["hung"; if case == "isolated" { 5_000 } else { 1 }]);
-        let mut builder = subscribe(&world, &log, case).budget(Budget::new(1_000, 1 << 20));
-        if case == "stalled slots" {
-            builder = builder.executor(Slots::new(SlotsOptions::new().slots(8).batch(1, 1)));
-        }
+        let builder = subscribe(&world, &log, case);
+        let builder = if case == "stalled slots" {
+            builder.executor(Slots::new(SlotsOptions::new().slots(8).batch(1, 1)))
+        } else {
+            builder.budget(Budget::new(1_000, 1 << 20))
+        };
         let _guard = set_default_local_recorder(&recorder);
         run_during(&world, builder, async |_| {
             for _ in 0..71 {

@@ -99,7 +99,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
             Feature::Extractor | Feature::EventIds => builder.ordering_header(KEY_HEADER),
             Feature::Batches => builder.batch(4, ms(3)),
             Feature::Breaker => builder.circuit_breaker(CircuitBreaker::default()),
-            Feature::SmallBudget => builder.budget(budget),
+            Feature::SmallBudget if !scenario.has(Feature::Slots) => builder.budget(budget),
             Feature::LowConcurrency => builder.concurrency(2),
             Feature::ParkWhenFull => builder.park_when_full(Arc::clone(&logs.letters)),
             Feature::Tenants => builder

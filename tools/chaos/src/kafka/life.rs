@@ -120,7 +120,9 @@ fn consume(
         .drain_within(ms(if has_short_drain { 40 } else { 5000 }))
         .out_of_range(role.out_of_range)
         .seed(random.u64(..));
-    if role.isolates() {
+    let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
+    // That fault replaces the executor, which has its own budget.
+    if role.isolates() && !matches!(plant, Some(Plant::Overlap)) {
         builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
     }
     builder = role.kind.configure(builder);
@@ -131,7 +133,6 @@ fn consume(
     if role.topic == Topic::Trimmed {
         builder = builder.on_warning(record_discards(recorder.clone(), role.group(&life.run)));
     }
-    let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
     if !matches!(plant, Some(Plant::Unfenced)) {
         builder = builder.fence(sink);
     }

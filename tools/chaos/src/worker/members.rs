@@ -182,7 +182,8 @@ fn settings(
         // Some turns are slower than the shorter one: they are dropped at their await points.
         .drain_within(ms([40, 5000][random.usize(..2)]))
         .seed(random.u64(..));
-    if random.u8(..4) > 0 {
+    let has_own_executor = world.life.plant == Some(Plant::Overlap) && kind == Kind::Handlers;
+    if random.u8(..4) > 0 && !has_own_executor {
         // The lagging group fills this within a fraction of a second.
         builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
     }
