@@ -115,7 +115,8 @@ fn slots_parks_a_group_during_its_back_off() {
         .executor(Slots::new(SlotsOptions::new().batch(100, 100)))
         .park_when_full(MemoryLog::new(1));
     let handler = async |_| Err(long_back_off());
-    let summary = run_during(&world, builder, handler, async |_| world.sleep(ms(1_000)).await);
+    // It first holds up its batch for a minute.
+    let summary = run_during(&world, builder, handler, async |_| world.sleep(ms(70_000)).await);
     assert_eq!(summary.records_parked, 200);
 }
 
